@@ -38,6 +38,10 @@ class NeedsOtherMembers(SetupError):
     """The bundle cannot be installed yet, but installing those of other members may change that."""
 
 
+class NeedsOtherSite(SetupError):
+    """The bundle cannot be installed until the site with the primary has given the roles its passwords."""
+
+
 class Member(Struct, frozen=True):
     """One machine. `host` is an IP address or a host name, and `ip` is what it resolved to."""
 
@@ -125,7 +129,14 @@ class OtherSite(Struct, frozen=True):
     ca: str
     former_hosts: tuple[str, ...] = ()
     password_changes: int = 0
-    """How often the passwords that the sites share have changed. It shows which directory has the newer ones."""
+    """How often releases up to 2.0.0 have changed the passwords that the sites share."""
+    password_times: dict[str, int] = field(default_factory=dict)
+    """When each of these passwords was generated since, in milliseconds. The sites cannot compare mere counts, because
+    one of them may change a password without knowing of the other's changes."""
+
+    def password_version(self, name: str) -> int:
+        """Return a number that is higher in the site that has the newer password."""
+        return self.password_times.get(name, self.password_changes)
 
     @property
     def hosts(self) -> str:

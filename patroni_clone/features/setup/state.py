@@ -4,6 +4,7 @@ The members have the state that counts. A setup directory may have a copy, from 
 """
 
 import secrets as random
+import time
 from collections.abc import Mapping
 from typing import Literal, cast, get_args
 
@@ -130,13 +131,15 @@ def _with_passwords(
     present = dict(previous.secrets) if previous else {}
     old = previous.plan if previous else plan
     due = [name for name in generated_secrets(plan) if plan.generation(name) > old.generation(name)]
-    if due := [name for name in due if name not in given]:
+    if due := [name for name in due if name not in given or name in SHARED_PASSWORDS]:
         plan = replace(plan, password_serial=max(plan.password_serial, old.password_serial + 1))
-    if (site := plan.other_site) and set(due) & set(SHARED_PASSWORDS):  # The other site must take them over.
-        plan = replace(plan, other_site=replace(site, password_changes=site.password_changes + 1))
+    if site := plan.other_site:  # The other site takes over the later password, even if this clock is slow.
+        now = time.time_ns() // 1_000_000
+        times = {name: max(now, site.password_version(name) + 1) for name in due if name in SHARED_PASSWORDS}
+        plan = replace(plan, other_site=replace(site, password_times=site.password_times | times))
     if "raft" in due and "raft" in present:  # It changes in three steps; see `planning.rollout`.
         plan, present["raft-old"] = replace(plan, raft_step="accept"), present["raft"]
-    kept = {name: password for name, password in present.items() if name not in due} | dict(given)
+    kept = {name: password for name, password in (present | dict(given)).items() if name not in due}
     return plan, {name: kept.get(name) or new_password() for name in generated_secrets(plan)}
 
 

@@ -192,6 +192,9 @@ class _Round:
             }
         self._check_founders()
         self._adopt_locale()
+        failed = [report for report in reports.values() if report.error and not report.needs_others]
+        if failed and all(report.needs_other_site for report in failed) and not self._options.dry_run:
+            self._target.store()  # The site with the primary takes the new passwords from these members.
         self._refuse_if_any(order.obstacles(reports))
         self.certificate_step = company_certificate.earliest(
             self.certificate_step, *(r.certificate_step for r in reports.values())
@@ -378,7 +381,7 @@ class _Round:
                 "\nThe members trust both CAs. The next step locks out clients that trust only the previous one."
             )
             if site := self.plan.other_site:
-                printing.say(f"The site {site.cluster} is such a client until you have applied its new bundles.")
+                printing.say(f"The site {site.cluster} is such a client until you have run apply for it.")
             question = f"Do all applications, poolers and HAProxy of the cluster {self.plan.cluster} have the new {ca}?"
             if not (sys.stdin.isatty() and click.confirm(question)):
                 raise SetupError(

@@ -9,7 +9,7 @@ import os
 import signal
 import sys
 import threading
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -17,7 +17,9 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
+from ....domain.timing import Deadline
 from ....system.threads import Thread
+from ....system.worker_pool import map_in_parallel
 from .. import ledger
 from ..host import machine, running
 from ..ledger import Holdings, Ledger
@@ -29,6 +31,7 @@ from .ssh import Login, Session
 
 _HEARTBEAT_SECONDS = 10
 _SILENCE_SECONDS = 60
+_OTHER_SITE_SECONDS = 15
 
 
 # ---------------------------------------------------------------- on each machine
@@ -82,6 +85,8 @@ class Held:
 
     reports: Mapping[Member, Report]
     sessions: Mapping[Member, Session]
+    login: Login
+    request: Callable[[Member], Request]
 
     @property
     def errors(self) -> dict[Member, str]:
@@ -90,6 +95,16 @@ class Held:
     @property
     def holdings(self) -> dict[str, Holdings]:
         return {member.name: report.holdings for member, report in self.reports.items() if report.holdings}
+
+    def read_site(self, cluster: str, members: Sequence[Member]) -> dict[Member, Report]:
+        """Read the members of the other site at once, without locks, and give up on those that do not answer soon."""
+        deadline = Deadline(_OTHER_SITE_SECONDS)
+
+        def ask(member: Member) -> Report:
+            request = replace(self.request(member), cluster=cluster, timeout=_OTHER_SITE_SECONDS)
+            return self.login.run(member, "read", request, lambda _: None, deadline)
+
+        return dict(zip(members, map_in_parallel(ask, members), strict=True))
 
     def store(self, new: Ledger) -> None:
         """Give the ledger to all installed members, which also proves that the locks are held. Raises SetupError."""
@@ -127,4 +142,4 @@ def held(
             sessions[member] = session
             if reports[member].is_locked:
                 break
-        yield Held(reports, sessions)
+        yield Held(reports, sessions, login, request)

@@ -48,6 +48,8 @@ class Report(Struct, frozen=True, kw_only=True):
     error: str = ""
     needs_others: bool = False
     """The error may disappear when other members have their bundles."""
+    needs_other_site: bool = False
+    """The error disappears when the other site has installed the bundle's passwords."""
     pending: bool = False
     """The bundle is not yet fully in effect."""
     installed: Plan | None = None

@@ -2,6 +2,7 @@
 
 import os
 import shlex
+import signal
 import subprocess
 import sys
 import threading
@@ -13,6 +14,7 @@ from pathlib import Path
 import click
 import msgspec
 
+from ....domain.timing import Deadline
 from ..changes import read_text, write_now
 from ..host import machine
 from ..plan import Member, SetupError
@@ -21,6 +23,7 @@ from .messages import NEEDS_ROOT, REPORT_PREFIX, Report, Request, Step
 _SSH_FAILURE = 255
 _NOT_FOUND = 127
 _OPTIONS = ("-o", "ConnectTimeout=15", "-o", "ServerAliveInterval=10", "-o", "RemoteCommand=none")
+_UNATTENDED = ("-o", "BatchMode=yes", "-o", "ConnectTimeout=5")  # ssh takes the first value of each option.
 _LOGIN_FILE = "login.json"
 
 
@@ -34,12 +37,18 @@ class Session:
         """The step has run as root."""
         self._show, self._sending = show, threading.Lock()
         self._process: subprocess.Popen[bytes] | None = None
+        self._timer: threading.Timer | None = None
 
-    def start(self, command: list[str]) -> None:
+    def start(self, command: list[str], deadline: Deadline | None = None) -> None:
+        """Start the step. At the deadline, it is killed together with its children, such as a ProxyCommand."""
         self._process = subprocess.Popen(
             command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
             cwd="/" if command[0] == sys.executable else None,  # Python would import from the working directory.
+            process_group=0 if deadline else None,
         )  # fmt: skip
+        if deadline:
+            self._timer = threading.Timer(deadline.remaining(), _kill_group, (self._process.pid,))
+            self._timer.start()
 
     def send(self, message: msgspec.Struct | None) -> None:
         """Send a message, or else an empty line. If the step has ended, `receive` shows that."""
@@ -73,7 +82,14 @@ class Session:
         while self.receive():
             pass
         self._process.stdout.close()
+        if self._timer:
+            self._timer.cancel()
         return self._process.wait()
+
+
+def _kill_group(pid: int) -> None:
+    with suppress(OSError):
+        os.killpg(pid, signal.SIGKILL)
 
 
 @dataclass(frozen=True)
@@ -104,29 +120,44 @@ class Login:
             with suppress(SetupError):
                 write_now(directory / _LOGIN_FILE, msgspec.json.encode(stored).decode())
 
-    def run(self, member: Member, step: Step, request: Request, show: Callable[[str], None]) -> Report:
-        """Run a step, and pass each line of its output to `show`. The report has the error of any failure."""
-        report, session = self.open(member, step, request, show)
+    def run(
+        self,
+        member: Member,
+        step: Step,
+        request: Request,
+        show: Callable[[str], None],
+        deadline: Deadline | None = None,
+    ) -> Report:
+        """Run a step, and pass each line of its output to `show`. The report has the error of any failure.
+
+        A step with a deadline is optional, so ssh asks no questions for it."""
+        report, session = self.open(member, step, request, show, deadline)
         session.close()
         return report
 
     def open(
-        self, member: Member, step: Step, request: Request, show: Callable[[str], None] = lambda _: None
+        self,
+        member: Member,
+        step: Step,
+        request: Request,
+        show: Callable[[str], None] = lambda _: None,
+        deadline: Deadline | None = None,
     ) -> tuple[Report, Session]:
         """Start a step, and return its first report with the session, which the caller must close."""
-        report, session = self._attempt(member, step, request, show)
+        report, session = self._attempt(member, step, request, show, deadline)
         if self.remembered and not session.is_root:
-            other_report, other_session = Login()._attempt(member, step, request, show)
+            other_report, other_session = Login()._attempt(member, step, request, show, deadline)
             if other_session.is_root:
                 return other_report, other_session
         return report, session
 
     def _attempt(
-        self, member: Member, step: Step, request: Request, show: Callable[[str], None]
+        self, member: Member, step: Step, request: Request, show: Callable[[str], None], deadline: Deadline | None
     ) -> tuple[Report, Session]:
-        command, session = [*self._patronictl(member), "setup", "apply-step", step], Session(show)
+        options = (*_UNATTENDED, *_OPTIONS) if deadline else _OPTIONS
+        command, session = [*self._patronictl(member, options), "setup", "apply-step", step], Session(show)
         try:
-            session.start(command)
+            session.start(command, deadline)
         except OSError as error:
             return Report(error=f"{command[0]} cannot be run on this machine: {error.strerror}. Install it"), session
         session.send(request)
@@ -136,7 +167,9 @@ class Login:
         session.is_root = report is not None and report.error != NEEDS_ROOT
         if report is None or not session.is_root:
             code = session.close()
-            return report or Report(error=self._explain(member, code, session.lines)), session
+            if deadline and deadline.passed:
+                return Report(error="It has not answered in time"), session
+            return report or Report(error=self._explain(member, code, session.lines, may_skip=not deadline)), session
         return report, session
 
     def _ssh(self) -> list[str]:
@@ -146,16 +179,16 @@ class Login:
             *(("-l", self.user) if self.user else ()),
         ]
 
-    def _patronictl(self, member: Member) -> list[str]:
+    def _patronictl(self, member: Member, options: tuple[str, ...]) -> list[str]:
         program = ["sudo", "-n", "patronictl"] if self.sudo else ["patronictl"]
         if machine.is_here(member):
             if os.geteuid() == 0:
                 return [sys.executable, "-m", "patroni_clone.ctl"]
             if not self.user:
                 return program
-        return [*self._ssh(), "-T", *_OPTIONS, member.host, *program]  # A terminal would echo the bundle.
+        return [*self._ssh(), "-T", *options, member.host, *program]  # A terminal would echo the bundle.
 
-    def _explain(self, member: Member, code: int, lines: list[str]) -> str:
+    def _explain(self, member: Member, code: int, lines: list[str], *, may_skip: bool) -> str:
         """Return the cause and the remedy for a step that has sent no report."""
         output, login = "\n".join(lines), shlex.join([*self._ssh(), member.host])
         detail = lines[-1].rstrip(".") if lines else f"exit status {code}"
@@ -169,7 +202,8 @@ class Login:
                 return f"Its host key is unknown. Verify and accept the key with: {login}"
             if "Permission denied" in output:
                 return f"The login was refused ({detail}). Authorize your SSH key there, or use --ssh-user and --sudo"
-            return f"It is unreachable ({detail}). Try: {login}. If it is down, add --skip {member.name}"
+            skip = f". If it is down, add --skip {member.name}" if may_skip else ""
+            return f"It is unreachable ({detail}). Try: {login}{skip}"
         if "No such command" in output or "is not from this version" in output:
             return "Its patronictl is too old for this command. Install the current package of patroni_clone there"
         if code == _NOT_FOUND or "command not found" in output:

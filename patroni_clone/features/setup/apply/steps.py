@@ -32,7 +32,7 @@ from ..installing import buffercache, checks, company_certificate, installer, pg
 from ..installing.etcd_servers import EtcdServers
 from ..installing.job import InstallOptions
 from ..installing.services import daemon, witness
-from ..plan import DAEMON, UNITS, Member, NeedsOtherMembers, SetupError
+from ..plan import DAEMON, UNITS, Member, NeedsOtherMembers, NeedsOtherSite, SetupError
 from ..planning import rollout
 from ..record import Record
 from . import holding
@@ -125,6 +125,7 @@ def _check(request: Request) -> Report:
         try:
             changes_files = installer.install(_bundle(request), options, dry_run=True)
         except SetupError as error:
+            report = replace(report, needs_other_site=isinstance(error, NeedsOtherSite))
             return replace(report, pending=True, error=error.message, needs_others=isinstance(error, NeedsOtherMembers))
     return replace(
         report, pending=report.pending or changes_files, warnings=tuple(warnings), irreversible=irreversible.is_set()

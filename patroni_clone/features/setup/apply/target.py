@@ -1,6 +1,6 @@
 """Derives the state that `apply` installs from the description and from what the machines have."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from typing import Any
 
 from msgspec.structs import replace
@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from ....domain.advice import patronictl
 from .. import ledger, printing, revisions
 from ..authority import Authority
-from ..bundle import Bundle, generated_secrets
+from ..bundle import Bundle, SecretName, generated_secrets
 from ..changes import Changes
 from ..description import guards, history, plans, secret_names
 from ..description.keys import FILE
@@ -19,6 +19,7 @@ from ..planning import directory as setup_directory
 from ..planning.contents import Contents
 from ..state import State, advanced
 from .holding import Held
+from .other_site import Link
 
 
 class Target:
@@ -48,7 +49,10 @@ class Target:
         if any(each.has_data for each in own.values()) and any(m.founder and m.name in empty for m in plan.members):
             plan = plan if plan.pending_follow else plan.of_existing_cluster()  # A founder's machine was replaced.
         stored_contents.check_sections(self.description, plan)
-        self.state = self._advanced(base, plan)
+        self._link = Link(contents, self.installed, held)
+        plan, passwords = self._link.linked(plan, base)
+        self.warnings += self._link.warnings
+        self.state = self._advanced(base, plan, passwords)
         if base is not None:
             guards.check_repository(self.description, base, self.state)
 
@@ -68,9 +72,9 @@ class Target:
         """Make a change of the plan that the description does not name, such as the next step to a new CA."""
         self.state = self._advanced(self.state, plan)
 
-    def _advanced(self, previous: State | None, plan: Plan) -> State:
+    def _advanced(self, previous: State | None, plan: Plan, passwords: Mapping[SecretName, str] = {}) -> State:
         plan, ca = self._authority.chosen(previous, plan, plan.certificate_days)
-        state = advanced(previous, plan, ca, self.description, self._supplied)
+        state = advanced(previous, plan, ca, self.description, self._supplied, passwords)
         machines = [machine for machine in plan.machines if machine.name not in self._skip]
         return self._authority.certified(state, machines, plan.certificate_days, self._installed_pairs)
 
@@ -156,9 +160,8 @@ class Target:
             self._contents = Contents(
                 contents.directory, contents.description, state if keeps_copy else None, state.plan
             )
-            if keeps_copy and contents.known != state.plan:
-                setup_directory.update_other_site(contents.directory, state.plan)
         self._write_ledger(self.applied)
+        self._link.announce(self.state)
 
     def record_success(self) -> None:
         """Tell the members that the description is in effect."""

@@ -9,7 +9,7 @@ from ..plan import CERTIFICATE_DAYS, DcsKind, Pooler, PoolMode, Ports, Replicati
 
 FILE = "cluster.yml"
 REMOVED = "removed"
-"""The value that removes a machine or a repository. Its omission is refused, because the file may be outdated."""
+"""The value that removes a machine, a repository or the other site. An omission is refused as possibly outdated."""
 
 _Port = Annotated[int, Meta(ge=1024, le=65535)]
 _AnyPort = Annotated[int, Meta(ge=1, le=65535)]
@@ -138,6 +138,11 @@ class Keys(Section, frozen=True, kw_only=True):
     def addresses(self) -> dict[str, str]:
         """The address of each machine that stays in the cluster, beginning with the members."""
         return {name: host for name, host in (*self.members.items(), *self.witness.items()) if host != REMOVED}
+
+    @property
+    def linked_directory(self) -> str:
+        """The other site's directory, or an empty string if the cluster is to have no other site."""
+        return "" if self.other_site == REMOVED else self.other_site
 
     @property
     def removed(self) -> set[str]:

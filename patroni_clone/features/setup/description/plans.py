@@ -183,8 +183,13 @@ def _follow(plan: Plan, keys: Keys) -> Plan:
 
 
 def _other_site(plan: Plan, keys: Keys) -> Plan:
-    """Remove or move the link. `sites.link` reads the other site's members and CA."""
-    site = plan.other_site if keys.other_site else None
+    """Remove or move the link. `apply.other_site` reads the other site's members and CA."""
+    if plan.other_site and not keys.other_site:
+        raise SetupError(
+            f"The cluster has the second site {plan.other_site.cluster}, which is missing here. Fetch the current "
+            f"file, or give that site up with the line: other_site: {REMOVED}"
+        )
+    site = plan.other_site if keys.linked_directory else None
     return replace(plan, other_site=site and replace(site, directory=keys.other_site))
 
 

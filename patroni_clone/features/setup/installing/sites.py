@@ -17,7 +17,7 @@ from ..bundle import Bundle
 from ..changes import temporary_file
 from ..configuration import Layout
 from ..host import running
-from ..plan import SITE_SLOT, OtherSite, SetupError
+from ..plan import SITE_SLOT, NeedsOtherSite, OtherSite, SetupError
 from ..record import Record
 from ..state import SHARED_PASSWORDS
 from . import company_certificate, pgbackrest_file, requirements
@@ -94,7 +94,7 @@ def receives_passwords(bundle: Bundle, layout: Layout) -> bool:
         with _logged_in(bundle, layout, site, own_site=True):
             return True
     except QueryError as error:
-        raise SetupError(
+        raise NeedsOtherSite(
             f"No server accepts the bundle's new passwords ({error}), and {bundle.plan.cluster} has no primary. If "
             f"{site.cluster} has the primary, first run: {_apply_in_other_site(site)}"
         ) from None

@@ -9,6 +9,7 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import replace
 
+from ....domain.advice import patronictl
 from .. import clients, hba, printing, readers
 from ..authority import CA_FILE, KEY_FILE, Authority
 from ..bundle import OWN_SECRETS, STATE_FILE, SecretName, encode, generated_secrets, repository_secrets
@@ -46,6 +47,8 @@ class Supplied(Struct, frozen=True, kw_only=True):
     """The new content of `local`, as YAML."""
     contents: Contents | None = None
     """This takes the place of the directory's contents, because it has the state of a member."""
+    other_site: str = ""
+    """The new value of the key other_site, which the plan of a directory without a copy of the state lacks."""
     from_other_site: bool = False
     """The change comes from the other site's directory, so it is not passed back."""
 
@@ -114,8 +117,8 @@ def write_directory(
     show_import(contents)
     if not quiet:
         next_steps.report_written(directory, stored, plan, changed=bool(changes), has_bundles=state is not None)
-    if state and not supplied.from_other_site and (stored is not None or not plan.pending_follow):
-        update_other_site(directory, state.plan, lost=lost)
+    if stored is not None and not supplied.from_other_site and contents.description.keys.linked_directory:
+        _pass_on(contents, stored, state.plan if state else plan, state, lost=lost)
     return True
 
 
@@ -134,6 +137,8 @@ def _edited(
     etcd_files = {name for name in (*in_use, *(supplied.secrets or ())) if plan.dcs == "etcd"}
     old = plans.describe(stored, in_use) if stored else {}
     new = editing.with_removals(old, plans.describe(plan, etcd_files))
+    if supplied.other_site:
+        new["other_site"] = supplied.other_site
     if stored and stored.repository and any(old["repository"].get(k) != new["repository"].get(k) for k in _IDENTITY):
         new["repository"]["replaces"] = stored.repository.location  # The command has demanded --force for this.
     if before is None:
@@ -255,28 +260,35 @@ def show_import(contents: Contents) -> None:
         printing.say(f"{contents.directory / FILE} takes the place of {names}. See former/ for the previous files.")
 
 
-def write_other_site(
-    directory: Path, stored: Plan, plan: Plan, passwords: Mapping[SecretName, str], *, lost: bool = False
-) -> None:
-    """Pass a change on to the directory of a linked site. The messages about it address that site."""
-    with readers.restored():
-        readers.address_directory(directory, plan)
-        supplied = Supplied(passwords=passwords, from_other_site=True)
-        write_directory(directory, stored, plan, supplied=supplied, lost=lost)
+def write_other_site(contents: Contents, giver: State, giver_directory: Path, *, lost: bool = False) -> bool:
+    """Give a directory what the copy of the state in its other site's directory has. Return True if that is new to it.
+
+    The messages about it address that site."""
+    directory, stored = contents.directory, contents.plan()
+    assert contents.cached is not None
+    plan, passwords = link.updated(stored, contents.cached.secrets, directory, giver, giver_directory)
+    if plan != stored:
+        with readers.restored():
+            readers.address_directory(directory, plan)
+            supplied = Supplied(passwords=passwords, from_other_site=True)
+            write_directory(directory, stored, plan, supplied=supplied, lost=lost)
+    return plan != stored
 
 
-def update_other_site(directory: Path, plan: Plan, *, lost: bool = False) -> None:
-    """Write new bundles for the other site if it needs them. A failure is only reported, because it may be lost."""
-    if plan.other_site is None:
-        return
-    path = Path(os.path.normpath(directory / plan.other_site.directory))
+def _pass_on(contents: Contents, stored: Plan, plan: Plan, state: State | None, *, lost: bool) -> None:
+    """Give the other site new bundles if both directories have a copy of the state, and add the step for that site.
+
+    Only an installation without SSH needs these bundles, because `apply` reads this site's members."""
+    directory = contents.directory
+    path = Path(os.path.normpath(directory / contents.description.keys.linked_directory))
+    relink = readers.in_directory(patronictl("setup link", operands=["OTHER_DIRECTORY"]), directory)
+    is_written, note = False, f"Without SSH, first put both setup directories on one machine, and run: {relink}"
     try:
-        stored = read_plan(path)
-        if stored is None or not link.is_linked(stored, plan, directory):
-            raise SetupError(f"{path} is not its setup directory")
-        other, passwords = link.updated(stored, path, plan, directory)
-        if other != stored:
-            write_other_site(path, stored, other, passwords, lost=lost)
-            link.show_pending(plan, other, path, passwords=bool(passwords))
+        other = stored_contents.read(path) if state and plan.other_site else None
+        if state and other and other.cached and link.is_site(other.cached.plan.other_site, plan, state.ca):
+            is_written = write_other_site(other, state, directory, lost=lost)
+            note = "If the passwords change, begin with the site that has the primary."
     except SetupError as error:
-        link.show_not_updated(directory, plan.other_site, error.message)
+        printing.say(f"Warning: {path} was not updated: {error.message}.")
+    if is_written or link.concerns_other_site(stored, plan):
+        link.show_pending(path, before_switch=plan.ca_step == "trust", note=note if state else "")

@@ -4,6 +4,8 @@ Each has its own setup directory, CA, DCS and stanza. Its plan describes the oth
 passwords for the database roles. No file records which site is the primary one, so a swap changes none.
 
 * `planning.sites` has `create --follow DIRECTORY`, `link` and `unlink`.
-* `link` derives what one directory gives to the other, which `write_directory` passes on after every change.
+* `link` has the rules by which one site takes the members, the CA and the passwords of the other.
+* `apply.other_site` reads them from the other site's description and members.
+* `write_directory` also passes them between two directories that have a copy of the state, for bundles without SSH.
 * `installing.sites` has the checks and the dynamic settings of an installation.
 """

@@ -1,7 +1,7 @@
-"""What a setup directory gives to that of the other site, and the files that only a linked directory has."""
+"""What one site takes from the other, and the files that only a linked directory has."""
 
 import os
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -10,67 +10,115 @@ from msgspec.structs import replace
 
 from ....domain.advice import patronictl
 from ....domain.values import join_host_port
-from .. import certificates, configuration, printing, readers
+from .. import configuration, printing, readers
+from ..authority import identities
 from ..bundle import SecretName
-from ..changes import Changes, read_text
+from ..changes import Changes
 from ..plan import OtherSite, Plan, SetupError
-from ..state import SHARED_PASSWORDS
+from ..state import SHARED_PASSWORDS, State
 
 BOTH_CAS = "sites-ca.pem"
 
-
-def read_file(path: Path) -> str:
-    if content := read_text(path):
-        return content
-    raise SetupError(f"{path} is missing or empty. Restore it from a backup")
+Passwords = Mapping[SecretName, str]
 
 
-def shared_passwords(directory: Path) -> dict[SecretName, str]:
-    return {name: read_file(directory / "secrets" / name) for name in SHARED_PASSWORDS}
-
-
-def is_linked(plan: Plan, other: Plan, other_directory: Path) -> bool:
-    """Return True if the other site of `plan` is the cluster in `other_directory`, not merely one of that name."""
-    if plan.other_site is None or plan.other_site.cluster != other.cluster:
+def is_site(site: OtherSite | None, plan: Plan, ca: str) -> bool:
+    """Return True if `site` is the cluster with this plan and CA, and not merely one of that name."""
+    if site is None or site.cluster != plan.cluster:
         return False
-    present_cas = map(certificates.ca_identity, certificates.split(read_file(other_directory / "ca.pem")))
-    return certificates.ca_identity(plan.other_site.ca) in (*present_cas, *other.former_cas)
+    return bool(set(identities(site.ca)) & {*identities(ca), *plan.former_cas})
 
 
-def updated(plan: Plan, directory: Path, other: Plan, other_directory: Path) -> tuple[Plan, dict[SecretName, str]]:
-    """Return `plan` with the other site's present members and CA, and the passwords that it must take from there.
+def as_site(plan: Plan, ca: str, directory: str) -> OtherSite:
+    """Return a cluster as its other site sees it."""
+    members = tuple(replace(member, founder=False) for member in plan.members)
+    return OtherSite(plan.cluster, directory, members, plan.ports.postgresql, ca)
 
-    Both sites need the same passwords for the database roles, and each plan counts their changes. If the passwords
-    differ and the other site's count is not lower, this site takes them. The higher `password_serial` then makes its
-    members install them. `pending_follow` marks a new second site that has yet to copy the first one."""
-    own_changes, their_changes = (each.other_site.password_changes if each.other_site else 0 for each in (plan, other))
-    site = OtherSite(
-        cluster=other.cluster,
-        directory=os.path.relpath(other_directory, directory),
-        members=tuple(replace(member, founder=False) for member in other.members),
-        port=other.ports.postgresql,
-        ca=read_file(other_directory / "ca.pem"),
-        former_hosts=tuple(member.host for member in other.former_members),
-        password_changes=max(own_changes, their_changes),
+
+def with_site(plan: Plan, site: OtherSite) -> Plan:
+    """Return the plan with the other site's directory, members and CA. Another order of the members is no change."""
+    known = plan.other_site or site
+    arrival = {member.name: number for number, member in enumerate(known.members)}
+    members = tuple(sorted(site.members, key=lambda member: arrival.get(member.name, len(arrival))))
+    staying = {member.host for member in members}
+    left = (member.host for member in known.members if member.host not in (*staying, *known.former_hosts))
+    site = replace(
+        known,
+        directory=site.directory,
+        members=members,
+        port=site.port,
+        ca=site.ca,
+        former_hosts=(*known.former_hosts, *left),
     )
-    if other.pending_follow:  # `plan` is the first site's, whose empty machines must never run initdb again.
-        plan = plan.of_existing_cluster()
     follow = replace(plan.pending_follow, host=site.hosts) if plan.pending_follow else plan.follow
-    linked, passwords = replace(plan, other_site=site, follow=follow), shared_passwords(other_directory)
-    if plan.other_site is None or their_changes < own_changes or passwords == shared_passwords(directory):
-        return linked, {}
-    return replace(linked, password_serial=plan.password_serial + 1), passwords
+    return replace(plan, other_site=site, follow=follow)
+
+
+def _version(plan: Plan, name: str) -> int:
+    return plan.other_site.password_version(name) if plan.other_site else 0
+
+
+def with_passwords(plan: Plan, own: Passwords, other: State) -> tuple[Plan, dict[SecretName, str]]:
+    """Return the passwords in which the other site is ahead, with the plan that makes the members install them.
+
+    Each password is judged by itself, so that the change of one cannot bring back the previous value of another. A site
+    that has yet to copy the other one has no passwords of its own."""
+    assert plan.other_site is not None
+    versions = {name: _version(other.plan, name) for name in SHARED_PASSWORDS if name in other.secrets}
+    newer = {name: version for name, version in versions.items() if version > _version(plan, name)}
+    equal = [name for name, version in versions.items() if version == _version(plan, name) and plan.pending_follow]
+    passwords = {name: other.secrets[name] for name in (*newer, *equal) if other.secrets[name] != own.get(name)}
+    site = replace(plan.other_site, password_times={**plan.other_site.password_times, **newer})
+    return replace(plan, other_site=site, password_serial=plan.password_serial + bool(passwords)), passwords
+
+
+def disagreements(plan: Plan, own: Passwords, other: State) -> list[str]:
+    """Return a warning for each password that differs between the sites, although neither has a later change."""
+    return [
+        f"{plan.cluster} and {other.plan.cluster} have different {name} passwords, and it is unknown which is newer. "
+        f"Replace it in the site that has the primary, with: {patronictl('setup change-passwords', operands=[name])}"
+        for name in SHARED_PASSWORDS
+        if _version(plan, name) == _version(other.plan, name)
+        and own.get(name) != other.secrets.get(name)
+        and not (plan.pending_follow or other.plan.pending_follow)
+    ]
+
+
+def updated(
+    plan: Plan, own: Passwords, directory: Path, other: State, other_directory: Path
+) -> tuple[Plan, dict[SecretName, str]]:
+    """Return `plan` with what the copy of the state in the other directory has, and the passwords to take from it."""
+    if other.plan.pending_follow:  # `plan` is the first site's, whose empty machines must never run initdb again.
+        plan = plan.of_existing_cluster()
+    site = as_site(other.plan, other.ca, os.path.relpath(other_directory, directory))
+    return with_passwords(with_site(plan, site), own, other)
+
+
+def concerns_other_site(old: Plan, new: Plan) -> bool:
+    """Return True if the other site must install a change between two plans."""
+
+    def shared(plan: Plan) -> tuple[object, ...]:
+        generations = [plan.generation(name) for name in SHARED_PASSWORDS]
+        return {member.ip for member in plan.members}, plan.ca_step, generations
+
+    return shared(old) != shared(new)
 
 
 def check_new_cluster(plan: Plan) -> None:
     """Refuse to create a lost site again from its own bundles, with which it would not follow the other site."""
     if (site := plan.other_site) and not plan.pending_follow:
-        unlink = patronictl("setup unlink")
-        raise SetupError(
-            f"A new {plan.cluster} would be a second primary beside the site {site.cluster}. If {site.cluster} has "
-            f"survived, promote it if necessary, run {readers.in_directory(unlink, readers.of_other_site(site))}, and "
-            f"create a new second site with --follow. If both sites are lost, run {unlink}, and repeat this command"
-        )
+        raise second_primary(plan, site.cluster, readers.of_other_site(site))
+
+
+def second_primary(plan: Plan, site: str, site_directory: str) -> SetupError:
+    unlink = patronictl("setup unlink")
+    never_installed = f". If {plan.cluster} was never installed, apply it from the directory that `create` has written"
+    return SetupError(
+        f"A new {plan.cluster} would be a second primary beside the site {site}. If that site has survived, promote it "
+        f"if necessary, run {readers.in_directory(unlink, site_directory)}, and create a new second site with "
+        f"--follow. If both sites are lost, run {unlink}, and repeat this command"
+        + (never_installed if plan.follow and not plan.other_site else "")
+    )
 
 
 def write_files(changes: Changes, directory: Path, plan: Plan, ca: str, secrets: Collection[str]) -> None:
@@ -104,24 +152,12 @@ def apply_command(directory: Path) -> str:
     return readers.in_directory(patronictl("setup apply"), directory)
 
 
-def show_pending(plan: Plan, other: Plan, other_directory: Path, *, passwords: bool) -> None:
-    """Tell the operator to install the bundles that a change of `plan` has given the other site."""
-    order = "before the members switch to the new CA" if plan.ca_step == "trust" else "too"
-    first = " Begin with the site that has the primary." if passwords else ""
+def show_pending(other_directory: Path, *, before_switch: bool, note: str = "") -> None:
+    """Tell the operator to install a change in the other site. `before_switch` means that this site has a new CA."""
+    when = "before the members switch to the new CA" if before_switch else "too"
     printing.add_step(
         "other site",
-        f"The other site, {other.cluster}, has new bundles as well.{first} Install them {order}, because the "
-        "replication between the sites needs them:",
+        f"The other site must install this change {when}, because the replication between the sites needs it:",
         apply_command(other_directory),
-    )
-
-
-def show_not_updated(directory: Path, site: OtherSite, reason: str) -> None:
-    printing.add_step(
-        "other site",
-        f"Warning: the other site, {site.cluster}, was not updated: {reason}. After a change of members, passwords or "
-        "the CA, the replication between the sites can fail until you put both setup directories on one machine, and "
-        "run:",
-        readers.in_directory(patronictl("setup link", operands=["OTHER_DIRECTORY"]), directory),
-        note=f"If that site no longer exists, run: {patronictl('setup unlink')}",
+        note=note,
     )

@@ -12,13 +12,21 @@ from patroni_clone.cli import settings
 from patroni_clone.domain.cluster import ClusterConfig
 from patroni_clone.domain.dynamic import Dynamic
 from patroni_clone.domain.server import Role
-from patroni_clone.features.setup import bundle, certificates, configuration, readers
+from patroni_clone.features.setup import bundle, configuration, readers
 from patroni_clone.features.setup.installing import founding
 from patroni_clone.features.setup.installing import sites as member
 from patroni_clone.features.setup.plan import OtherSite, Plan, SetupError, parse_member
+from patroni_clone.features.setup.planning import contents
 from patroni_clone.features.setup.planning import sites as commands
-from patroni_clone.features.setup.planning.directory import Issuance, Supplied, require_plan, write_directory
+from patroni_clone.features.setup.planning.directory import (
+    Issuance,
+    Supplied,
+    require_plan,
+    write_directory,
+    write_other_site,
+)
 from patroni_clone.features.setup.sites import link
+from patroni_clone.features.setup.state import SHARED_PASSWORDS, State
 from testbed.clusters.setup_directory import CREATE, DIRECTORY, generated, install_files, read, run
 from testbed.machine.certificates import CertificateAuthority
 from tests.support.api import LivingNode, node_status, running, view
@@ -37,11 +45,23 @@ def _two_directories(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Write what `create --follow` does after it has read the running cluster."""
     monkeypatch.chdir(tmp_path)
     run(*CREATE, "--dcs", "new-etcd")
-    first = require_plan(DIRECTORY)
-    plan = link.updated(Plan("west", tuple(map(parse_member, MEMBERS))), WEST, first, DIRECTORY)[0]
-    plan = commands._inherit(plan, first, Dynamic(RUNNING), {})
-    write_directory(WEST.absolute(), None, plan, supplied=Supplied(secrets=link.shared_passwords(DIRECTORY)))
-    write_directory(DIRECTORY.absolute(), first, link.updated(first, DIRECTORY, plan, WEST)[0])
+    first = state_of(DIRECTORY)
+    plan = link.updated(Plan("west", tuple(map(parse_member, MEMBERS))), first.secrets, WEST, first, DIRECTORY)[0]
+    plan = commands._inherit(plan, first.plan, Dynamic(RUNNING), {})
+    passwords = {name: first.secrets[name] for name in SHARED_PASSWORDS}
+    write_directory(WEST.absolute(), None, plan, supplied=Supplied(secrets=passwords))
+    write_other_site(contents.require(DIRECTORY.absolute()), state_of(WEST), WEST.absolute())
+
+
+def state_of(directory: Path) -> State:
+    state = contents.require(directory).cached
+    assert state is not None
+    return state
+
+
+def append(directory: Path, line: str) -> None:
+    with (directory / "cluster.yml").open("a") as file:
+        file.write(f"{line}\n")
 
 
 def west(directory: Path = WEST) -> bundle.Bundle:
@@ -62,10 +82,9 @@ def test_the_second_site_has_the_settings_of_the_first_but_not_its_archive() -> 
 
 def test_the_settings_of_the_first_site_are_read_with_their_secrets(tmp_path: Path) -> None:
     ca = CertificateAuthority(tmp_path)
-    shutil.copy(ca.cafile, DIRECTORY / "ca.pem")
+    state = replace(state_of(DIRECTORY), ca=Path(ca.cafile).read_text())
     certfile, keyfile = ca.issue("db1")
-    password_file = DIRECTORY / "secrets" / "restapi"
-    login = {"username": "admin", "password": password_file.read_text().strip()}
+    login = {"username": "admin", "password": state.secrets["restapi"].strip()}
     config = {"postgresql": {"parameters": {"ssl_passphrase_command": "echo canary"}}}
     node = LivingNode(node_status(Role.PRIMARY, lock=True, cluster=view(config=ClusterConfig(config, 1))))
     with running(node, certfile=certfile, keyfile=keyfile, authentication=login) as (_api, port):
@@ -73,10 +92,9 @@ def test_the_settings_of_the_first_site_are_read_with_their_secrets(tmp_path: Pa
         first = replace(
             first, members=(replace(first.members[0], ip="127.0.0.1"),), ports=replace(first.ports, rest=port)
         )
-        assert commands._read_running(first, DIRECTORY)[1].data == config
-        password_file.write_text("outdated\n")
+        assert commands._read_running(first, state, DIRECTORY)[1].data == config
         with pytest.raises(SetupError, match="db1 hides a part of its configuration"):
-            commands._read_running(first, DIRECTORY)
+            commands._read_running(first, replace(state, secrets={"restapi": "outdated\n"}), DIRECTORY)
 
 
 def test_only_postgresql_trusts_the_ca_of_the_other_site() -> None:
@@ -120,19 +138,17 @@ def test_link_passes_on_the_changes_of_directories_that_were_apart(pair: tuple[s
 
 def test_the_other_site_gets_a_new_ca_before_it_is_used() -> None:
     old = read("db1")
-    plan = replace(old.plan, ca_step="trust", former_cas=(certificates.ca_identity(old.ca),))
-    write_directory(
-        Path("rebuilt").absolute(), None, plan, Issuance(previous_cas=old.ca), Supplied(secrets=old.secrets)
-    )
-    assert other_site(west()).ca == Path("rebuilt/ca.pem").read_text() != old.ca
-    assert other_site(west()).directory == "../rebuilt"
+    (DIRECTORY / "ca.key").unlink()
+    write_directory(DIRECTORY.absolute(), old.plan, old.plan, Issuance(new_ca=True))
+    assert read("db1").plan.ca_step == "trust"
+    assert other_site(west()).ca == (DIRECTORY / "ca.pem").read_text() != old.ca
 
 
 def test_another_cluster_with_the_same_name_gets_no_passwords() -> None:
     shutil.rmtree(WEST)
     run("create", "--other-machine", "west", *MEMBERS, "--directory", "west")
     before = west()
-    assert "was not updated" in run("change-passwords").output
+    assert "patronictl setup link" in run("change-passwords").output
     assert "not each other's second site" in run("link", "west", code=1).output
     assert west() == before
 
@@ -184,14 +200,16 @@ def test_an_installation_by_hand_creates_no_primary_beside_the_other_site() -> N
 def test_the_operator_learns_that_the_second_site_lacks_the_further_repositories(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    commands._warn_of_pgbackrest_options(DIRECTORY, WEST)
-    (DIRECTORY / "pgbackrest.conf").write_text("[global]\nrepo2-path=/offsite\n")
-    assert not capsys.readouterr().out
-    commands._warn_of_pgbackrest_options(DIRECTORY, WEST)
-    assert "west/pgbackrest.conf" in capsys.readouterr().out
-    shutil.copy(DIRECTORY / "pgbackrest.conf", WEST)
-    commands._warn_of_pgbackrest_options(DIRECTORY, WEST)
-    assert not capsys.readouterr().out
+    def warning() -> str:
+        capsys.readouterr()
+        commands._warn_of_pgbackrest_options(contents.require(DIRECTORY), WEST)
+        return capsys.readouterr().out
+
+    assert not warning()
+    append(DIRECTORY, "pgbackrest: {repo2-path: /offsite}")
+    assert "west/cluster.yml" in warning()
+    append(WEST, "pgbackrest: {repo2-path: /offsite}")
+    assert not warning()
 
 
 def test_each_member_knows_the_servers_of_the_other_site_also_after_an_upgrade() -> None:
