@@ -56,6 +56,7 @@ nav:
           - Recovering the DCS by hand: reference/dcs-recovery.md
           - Your own poolers and proxies: reference/proxies.md
       - Settings:
+          - The file cluster.yml: reference/cluster-file.md
           - Configuration keys: reference/configuration.md
           - Environment variables: reference/environment.md
           - Reading and validating the configuration: reference/validation.md

@@ -1,4 +1,4 @@
-# Brings all members in line with a setup directory. Run it on the machine that has that directory:
+# Brings all members in line with cluster.yml. Run it on a machine that has the setup directory, or a checkout of it:
 #   ansible-playbook apply.yml -e "setup_directory='$PWD/patroni-setup'" -e "setup_options='--ssh-user admin --sudo'"
 # patronictl reaches the members through SSH itself, because it must update them in a certain order.
 - name: Apply the setup directory
@@ -6,7 +6,7 @@
   connection: local
   gather_facts: false
   tasks:
-    - name: Install the pending bundles
+    - name: Apply cluster.yml
       ansible.builtin.command: >-
         patronictl setup apply {{ '--dry-run' if ansible_check_mode else '' }} --format json
         --directory {{ setup_directory | quote }} {{ setup_options | default('') }}

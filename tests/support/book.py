@@ -2,6 +2,7 @@
 
 import re
 import textwrap
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -55,9 +56,8 @@ def queries() -> list[str]:
     return sorted({" ".join(found.split()) for found in re.findall(r"^ {4,}(SELECT [^;]+);", text, re.MULTILINE)})
 
 
-def configurations() -> list[tuple[str, dict[str, Any]]]:
-    """Parts of configurations, each with its page. Those of manual-setup.md are used by a cluster of their own."""
-    found = []
+def _yaml_blocks() -> Iterator[tuple[str, str]]:
+    """Yield each YAML block with its page. Those of manual-setup.md are used by a cluster of their own."""
     for page in pages():
         text = page.read_text(encoding="utf-8") if page.name != "manual-setup.md" else ""
         unfenced = re.sub(r"```yaml\n.*?```", "", text, flags=re.DOTALL)
@@ -65,8 +65,20 @@ def configurations() -> list[tuple[str, dict[str, Any]]]:
         for block in [*blocks, *re.findall(r"```yaml\n(.*?)```", text, re.DOTALL)]:
             plain = textwrap.dedent(block)
             if re.match(r"\s*[a-z0-9_]+:(\s|$)", plain):
-                found.append((page.name, yaml.safe_load(plain)))
-    return found
+                yield page.name, plain
+
+
+_OF_CLUSTER_FILE = ("cluster:", "local:", "dynamic:", "pgbackrest:")
+
+
+def configurations() -> list[tuple[str, dict[str, Any]]]:
+    """Return the parts of the daemon's configuration, each with its page."""
+    return [(page, yaml.safe_load(text)) for page, text in _yaml_blocks() if not text.startswith(_OF_CLUSTER_FILE)]
+
+
+def descriptions() -> list[str]:
+    """Return the texts that are a cluster.yml, or a part of one."""
+    return [text for _, text in _yaml_blocks() if text.startswith(_OF_CLUSTER_FILE)]
 
 
 def fenced_blocks(page: str, section: str, language: str) -> list[tuple[str, str]]:

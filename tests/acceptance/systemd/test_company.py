@@ -7,17 +7,16 @@ from collections.abc import Iterator
 import pytest
 import yaml
 
-from patroni_clone.domain.values import patched
 from tests.support.applied_cluster import FILES, POSTMASTER
 from tests.support.book import TOP, fenced_blocks, shell_blocks
 from tests.support.company_cluster import VERIFIED, CompanyCluster, host
+from tests.support.description_file import set_keys
 from tests.support.life.cluster import NEW_MAJOR, missing_programs
 from tests.support.systemd import Machines
 
 pytestmark = [pytest.mark.needs("newer-servers"), pytest.mark.timeout(1500)]
 
 PAGE = "company.md"
-SETTINGS = "/patroni-setup/settings.yml"
 
 
 @pytest.fixture(scope="module")
@@ -30,10 +29,7 @@ def cluster() -> Iterator[CompanyCluster]:
 
 def add_settings(cluster: CompanyCluster, section: str) -> None:
     [(_, keys)] = fenced_blocks(PAGE, section, "yaml")
-    settings = patched(
-        yaml.safe_load(cluster.home.run(f"touch {SETTINGS}; cat {SETTINGS}")) or {}, yaml.safe_load(keys)
-    )
-    cluster.home.run(f"cat >{SETTINGS}; sync {SETTINGS}", stdin=yaml.safe_dump(settings))
+    set_keys(cluster.home, yaml.safe_load(keys))
 
 
 def play(cluster: CompanyCluster, options: str = "") -> int:
@@ -115,8 +111,7 @@ def test_a_second_repository_and_a_standby_take_part_in_the_backups(cluster: Com
     cluster.run("patronictl switchover --force")  # The second repository then lacks the first timeline.
     cluster.assert_intact(errors=True)
     cluster.mount("offsite")
-    [(_, options)] = fenced_blocks(PAGE, "Add a second repository", "ini")
-    cluster.home.run("cat >patroni-setup/pgbackrest.conf; sync patroni-setup/*.conf", stdin=options)
+    add_settings(cluster, "Add a second repository")
     cluster.type_in(PAGE, "Add a second repository")
     cluster.home.wait_for("patronictl status | grep 'The last backup in repo2'", interval=2)
     cluster.type_in(PAGE, "Back up from a standby")
@@ -126,7 +121,7 @@ def test_a_second_repository_and_a_standby_take_part_in_the_backups(cluster: Com
 
 def test_git_gets_no_secret(cluster: CompanyCluster) -> None:
     staged = cluster.home.run("cp -a patroni-setup /tmp/git; cd /tmp/git; git init -q 2>&-; git add .; git ls-files")
-    assert staged.split() == [".gitignore", "ca.pem", "haproxy.cfg", "pg_service.conf", "plan.json", "settings.yml"]
+    assert staged.split() == [".gitignore", "ca.pem", "cluster.yml"]
 
 
 def test_the_agent_renews_the_certificates(cluster: CompanyCluster) -> None:

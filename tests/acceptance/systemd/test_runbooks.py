@@ -44,7 +44,7 @@ def test_the_example_callback_reports_a_switchover(site: Site) -> None:
     [line] = quoted("configuration.md", r"`(cluster batman: .*?)`")
     on_all(site.all, install)
     for machine in site.all:
-        configure(machine, yaml.safe_load(settings))
+        configure(machine, yaml.safe_load(settings)["local"])
     old, new = primary(site), switch_over(site)
     new.wait_for(f"{show.strip()} | grep '{line}'", 60)
     old.wait_for(f"{show.strip()} | grep 'on_role_change, role replica'", 60)

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 import yaml
 
-from patroni_clone.domain.values import patched
 from tests.support.applied_cluster import APPLY, Cluster
 from tests.support.book import fenced_blocks, shell_blocks
+from tests.support.description_file import add_rules, set_keys
 from tests.support.life.cluster import missing_programs
 from tests.support.systemd import Machines
 
@@ -39,11 +39,9 @@ def cluster() -> Iterator[Cluster]:
         cluster.on_all(MOUNT)
         [(_, create)] = shell_blocks("start.md", "2. Create the bundles")
         cluster.run(f"{create.strip()} --failover-time 30 --memory 256MB --repository /backup --pooler")
-        settings: dict = {}
         for section in ("Log in through LDAP", "Keep audit logs", "Put the WAL on its own volume"):
-            settings = patched(settings, yaml.safe_load(fenced_blocks("company.md", section, "yaml")[0][1]))
-        settings["postgresql"]["pg_hba"] += RULES
-        cluster.home.write("/patroni-setup/settings.yml", yaml.safe_dump(settings))
+            set_keys(cluster.home, yaml.safe_load(fenced_blocks("company.md", section, "yaml")[0][1]))
+        add_rules(cluster.home, *RULES)
         yield cluster
 
 

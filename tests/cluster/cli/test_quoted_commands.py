@@ -25,7 +25,6 @@ ELSEWHERE = {
     "edit-config --force -s standby_cluster.": "the same",
     "query --role": "needs the password file of setup: tests/acceptance/systemd/test_start.py",
     "edit-config --force -p archive_mode": "needs an archive: tests/acceptance/systemd/test_runbooks.py",
-    "edit-config -p shared_preload_libraries": "needs the extension pg_cron, without which no restart would succeed",
     "backup": "needs a repository: tests/acceptance/backup, tests/acceptance/systemd/test_backup.py",
     "restore": "the same",
     "remove staging": "needs a copy: tests/acceptance/systemd/test_staging.py",
