@@ -1,16 +1,19 @@
 """Run `patronictl setup` in this process, and read what it generates."""
 
+import json
 import os
 import pwd
 from pathlib import Path
 from typing import Any
 
+import yaml
 from click.testing import CliRunner, Result
 
 from patroni_clone.config.document import parse_document
 from patroni_clone.ctl import ctl
 from patroni_clone.features.setup import bundle, configuration
 from patroni_clone.features.setup.changes import Changes
+from patroni_clone.features.setup.description import secret_names
 from patroni_clone.features.setup.installing import installer
 from patroni_clone.features.setup.installing.job import Job
 from patroni_clone.features.setup.plan import Member, Plan, parse_member
@@ -19,6 +22,7 @@ from patroni_clone.features.setup.record import Record
 MEMBERS = ("db1=192.0.2.11", "db2=192.0.2.12", "db3=192.0.2.13")
 CREATE = ("create", "--other-machine", "batman", *MEMBERS)
 DIRECTORY = Path("patroni-setup")
+DESCRIPTION, STATE = DIRECTORY / "cluster.yml", DIRECTORY / "secrets/state.json"
 LAYOUT = configuration.Layout("/etc/patroni", "/srv/b", "/usr/lib/postgresql/{version}/bin", "/run/pg", "postgres")
 V4 = tuple(parse_member(f"db{n}=192.0.2.{n}") for n in (1, 2, 3))
 ADDED = Member("db4", "192.0.2.4", "192.0.2.4", founder=False)
@@ -36,7 +40,39 @@ def files() -> dict[str, bytes]:
 
 
 def secrets() -> dict[str, bytes]:
-    return {name: content for name, content in files().items() if name.endswith(".key") or "secrets/" in name}
+    """Return the files of the keys and passwords, without the copy of the state, which also has the plan."""
+    found = {name: content for name, content in files().items() if name.endswith(".key") or "secrets/" in name}
+    found.pop("secrets/state.json", None)
+    return found
+
+
+def described(directory: Path = DIRECTORY) -> dict[str, Any]:
+    """Return the keys of cluster.yml, with the string `!secret NAME` for each secret."""
+    return yaml.safe_load(secret_names.as_strings((directory / "cluster.yml").read_text()))
+
+
+def describe(directory: Path = DIRECTORY, **keys: Any) -> None:
+    """Replace keys of cluster.yml as an operator would, with a file for each secret in them. None removes a key."""
+    known = {path.name: path.read_text() for path in directory.glob("secrets/*")}
+    wanted = {name: value for name, value in (described(directory) | keys).items() if value is not None}
+    data, supplied = secret_names.extracted(wanted, known)
+    for name, content in supplied.items():
+        (directory / "secrets").mkdir(0o700, exist_ok=True)
+        (directory / "secrets" / name).touch(0o600)
+        (directory / "secrets" / name).write_text(content)
+    (directory / "cluster.yml").write_text(secret_names.as_yaml(data))
+
+
+def write_former_format(*, without: str) -> None:
+    """Turn the directory into one of an earlier release, whose plan lacked this field."""
+    state = json.loads(STATE.read_text())
+    del state["plan"][without]
+    (DIRECTORY / "plan.json").write_text(json.dumps(state["plan"]))
+    if settings := state["secrets"].get("settings"):
+        (DIRECTORY / "settings.yml").write_text(settings)
+        (DIRECTORY / "secrets/settings").write_text(settings)
+    STATE.unlink()
+    DESCRIPTION.unlink()
 
 
 def read(name: str) -> bundle.Bundle:

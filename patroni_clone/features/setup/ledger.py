@@ -79,16 +79,16 @@ def newest_state(holdings: list[Holdings]) -> State | None:
     """Return the latest state that a machine has installed, or that `apply` has begun to install."""
     ledger = newest_ledger(holdings)
     complete = [each for each in holdings if each.is_complete]  # The first installation may have been interrupted.
-    best = max(complete, key=lambda each: (not each.is_witness, progress(each.installed.plan)), default=None)
-    if best is None:
+    if not complete:
         return ledger.state if ledger else None
-    installed = replace(best.installed, pairs={})
+    members = [each for each in complete if not each.is_witness]  # A witness lacks most of the secrets.
+    newest = max(members or complete, key=lambda each: progress(each.installed.plan))
+    installed = replace(newest.installed, pairs={})
     if ledger is None:
         return installed
-    if progress(ledger.state.plan) < progress(installed.plan) or not revisions.includes(
-        ledger.state.plan, installed.plan
-    ):
-        return replace(installed, supplied=ledger.state.supplied)  # A bundle was installed by hand since.
-    # The operator may have edited the record, to change a port, or one member's password.
-    is_installed = progress(ledger.state.plan) == progress(installed.plan)
-    return replace(ledger.state, plan=installed.plan) if is_installed else ledger.state
+    begun = ledger.state
+    if progress(begun.plan) < progress(installed.plan) or not revisions.includes(begun.plan, installed.plan):
+        return replace(installed, supplied=begun.supplied)  # A bundle was installed by hand since.
+    if progress(begun.plan) == progress(installed.plan):
+        return replace(begun, plan=installed.plan)  # The operator may have edited the record, to change a port.
+    return begun

@@ -6,6 +6,7 @@ The plan is stored as JSON in each bundle and on each machine, so its fields kee
 import ipaddress
 import re
 from collections.abc import Callable, Iterable
+from string.templatelib import Template
 from typing import Literal
 
 import click
@@ -32,6 +33,25 @@ _HOST = re.compile(r"(?=.{1,253}\Z)(?:[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?\.)*[a
 
 class SetupError(click.ClickException):
     """The command cannot go on. The message names the problem and the remedy."""
+
+
+class Option(Struct, frozen=True):
+    """A setting as the command line spells it, and as the description does."""
+
+    on_command_line: str
+    in_description: str
+
+
+class OptionError(SetupError):
+    """A mistake that is possible both on the command line and in the description. The template has `Option` values."""
+
+    def __init__(self, template: Template) -> None:
+        parts = [part if isinstance(part, str) else part.value for part in template]
+        super().__init__("".join(each.on_command_line if isinstance(each, Option) else str(each) for each in parts))
+        self.for_description = "".join(each.in_description if isinstance(each, Option) else str(each) for each in parts)
+
+
+ETCD_URL = Option("--etcd-url", "etcd.urls")
 
 
 class NeedsOtherMembers(SetupError):
@@ -401,8 +421,9 @@ def parse_host(text: str, what: str) -> str:
     if is_ip(host.strip("[]")):
         return str(ipaddress.ip_address(host.strip("[]")))
     if not _HOST.fullmatch(host):
-        hint = " Leave the port out; --port sets it for all members." if re.search(r":\d+\Z", host) else ""
-        raise SetupError(f"{what}, {text!r}, is neither an IP address nor a host name.{hint}")
+        port, has_port = Option("--port", "ports.postgresql"), re.search(r":\d+\Z", host)
+        hint = t" Leave the port out; {port} sets it for all members." if has_port else t""
+        raise OptionError(t"{what}, {repr(text)}, is neither an IP address nor a host name." + hint)
     return host
 
 
@@ -430,14 +451,15 @@ def parse_virtual_ip(text: str) -> str:
 def parse_etcd_url(text: str) -> str:
     """Return the URL of an etcd server. Raises SetupError, which does not quote a password."""
     if "@" in text:
-        raise SetupError("--etcd-url must not contain a login. Use --etcd-username and --etcd-password-file")
+        login = Option("--etcd-username and --etcd-password-file", "etcd.username and etcd.password")
+        raise OptionError(t"{ETCD_URL} must not contain a login. Use {login}")
     try:
         if "://" not in text:
             raise ValueError("it must begin with https:// or http://")
         endpoint = Endpoint.parse(text)
     except ValueError as error:
-        raise SetupError(f"--etcd-url {text!r}: {error}") from None
-    return str(Endpoint(parse_host(endpoint.host, "The host of --etcd-url"), endpoint.port, endpoint.tls))
+        raise OptionError(t"{ETCD_URL} {repr(text)}: {error}") from None
+    return str(Endpoint(parse_host(endpoint.host, "The host of the etcd server"), endpoint.port, endpoint.tls))
 
 
 def is_ip(host: str) -> bool:

@@ -9,7 +9,10 @@ from ...domain.values import slot_name
 from . import locale_names
 from .plan import (
     DCS_SERVERS,
+    ETCD_URL,
     SITE_SLOT,
+    Option,
+    OptionError,
     Plan,
     Repository,
     SetupError,
@@ -21,6 +24,17 @@ from .plan import (
     parse_host,
     parse_virtual_ip,
 )
+
+_PORT_KEYS = {
+    "--port": "ports.postgresql",
+    "--rest-port": "ports.rest",
+    "--raft-port": "ports.raft",
+    "--etcd-port": "ports.etcd",
+    "--etcd-peer-port": "ports.etcd_peer",
+    "--pooler-port": "pooler.port",
+    "--backup-port": "repository.backup_port",
+}
+_EXISTING_ETCD = Option("--dcs etcd", "dcs: etcd")
 
 
 def check(plan: Plan) -> None:
@@ -44,12 +58,14 @@ def _check_members(plan: Plan) -> None:
 
 def _check_locale(plan: Plan) -> None:
     if plan.locale and not locale_names.NAME.fullmatch(plan.locale):
-        raise SetupError(f"--locale: {plan.locale!r} is not the name of a locale. Write, for example, en_US.UTF-8")
+        option, name = Option("--locale", "locale"), repr(plan.locale)
+        raise OptionError(t"{option}: {name} is not the name of a locale. Write, for example, en_US.UTF-8")
 
 
 def _check_failover_time(plan: Plan) -> None:
     if plan.failover_time not in CHOICES:
-        raise SetupError(f"--failover-time must be one of {', '.join(map(str, CHOICES))}")
+        option = Option("--failover-time", "failover_time")
+        raise OptionError(t"{option} must be one of {', '.join(map(str, CHOICES))}")
 
 
 def _check_own_repository(plan: Plan) -> None:
@@ -71,8 +87,9 @@ def _check_ports(plan: Plan) -> None:
     for member in plan.machines:
         ports = plan.ports_in_use(member)
         if duplicate := _duplicate(map(str, ports.values())):
-            options = " and ".join(option for option, port in ports.items() if str(port) == duplicate)
-            raise SetupError(f"{options} are both {duplicate}. Choose different ports")
+            names = [name for name, port in ports.items() if str(port) == duplicate]
+            options = Option(" and ".join(names), " and ".join(_PORT_KEYS[name] for name in names))
+            raise OptionError(t"{options} are both {duplicate}. Choose different ports")
 
 
 def check_repository(repository: Repository) -> None:
@@ -80,8 +97,8 @@ def check_repository(repository: Repository) -> None:
     if repository.bucket:
         if not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9_.-]{1,254}", repository.bucket):  # It may be a mistyped login.
             raise SetupError("The name of the bucket may contain only letters, digits, '_', '-' and '.'")
-        if parse_host(repository.host, "The host of --s3-endpoint") != repository.host:
-            raise SetupError("The host of --s3-endpoint is damaged")
+        if parse_host(repository.host, "The host of the S3 server") != repository.host:
+            raise SetupError("The host of the S3 server is damaged")
         check_name(repository.region, "region")
     if not (re.fullmatch(r"(/[\w.+@-]+)+", repository.path) or (repository.bucket and repository.path == "/")):
         raise SetupError(
@@ -122,7 +139,8 @@ def _check_witness(plan: Plan) -> None:
     if (witness := plan.witness) is None:
         return
     if plan.dcs == "etcd":
-        raise SetupError("A cluster with an existing etcd needs no witness. Omit --witness")
+        option = Option("--witness", "the key witness")
+        raise OptionError(t"A cluster with an existing etcd needs no witness. Omit {option}")
     for member in plan.members:
         if slot_name(member.name) == slot_name(witness.name):
             raise SetupError(f"The witness needs another name than the member {member.name}")
@@ -137,18 +155,21 @@ def _check_dcs(plan: Plan) -> None:
         return  # The cluster grows again from its survivor.
     single_copy = plan.source is not None and len(plan.members) == 1  # A restored copy may consist of one member.
     if single_copy and plan.replication.endswith("-strict"):
-        raise SetupError("A single member cannot commit in a strict mode. Use --replication sync")
+        option = Option("--replication sync", "replication: sync")
+        raise OptionError(t"A single member cannot commit in a strict mode. Use {option}")
     if plan.dcs != "etcd" and len(plan.machines) < DCS_SERVERS and not single_copy:
-        raise SetupError(
-            f"The DCS {plan.dcs} needs at least three members, because it works only while a majority of them runs. "
-            "For two members, add a third machine with --witness NAME=ADDRESS, or use an existing etcd: --dcs etcd"
+        witness = Option("--witness NAME=ADDRESS", "the key witness")
+        raise OptionError(
+            t"The DCS {plan.dcs} needs at least three members, because it works only while a majority of them runs. "
+            t"For two members, add a third machine with {witness}, or use an existing etcd with {_EXISTING_ETCD}"
         )
     if len(plan.members) < 2 and not single_copy:
         raise SetupError("A cluster needs at least two members")
     if plan.dcs == "etcd" and not plan.etcd_urls:
-        raise SetupError("--dcs etcd needs the servers of the existing etcd: --etcd-url https://HOST:2379")
+        urls = Option("--etcd-url https://HOST:2379", "etcd: {urls: [https://HOST:2379]}")
+        raise OptionError(t"{_EXISTING_ETCD} needs the servers of the existing etcd, as in {urls}")
     if len({parse_etcd_url(url).partition(":")[0] for url in plan.etcd_urls}) > 1:
-        raise SetupError("--etcd-url: use either https or http for all servers")
+        raise OptionError(t"{ETCD_URL}: use either https or http for all servers")
 
 
 def _duplicate(values: Iterable[str]) -> str:

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from . import certificates
 from .bundle import SecretName
 from .changes import read_text
-from .plan import Repository, SetupError, Source, parse_host
+from .plan import Option, OptionError, Repository, SetupError, Source, parse_host
 from .plan_checks import check_repository
 
 _S3_OPTIONS = ("s3_endpoint", "s3_region", "s3_uri_style", "s3_key_file", "s3_cacert")
@@ -40,13 +40,16 @@ def from_options(options: Mapping[str, Any], stored: Repository | None = None) -
     if stored is not None and stored.location == result.location:
         result = stored
     if not result.bucket and (given := [name for name in _S3_OPTIONS if options.get(name)]):
-        raise SetupError(f"{_spelled(given[0])} is for a repository of the form s3://BUCKET/PATH")
+        raise OptionError(t"{_option(given[0])} is for a repository of the form s3://BUCKET/PATH")
     if result.bucket and not result.host and not (options.get("s3_endpoint") and options.get("s3_key_file")):
-        raise SetupError("An S3 repository needs --s3-endpoint https://HOST and --s3-key-file FILE")
+        endpoint = Option("--s3-endpoint https://HOST", "s3_endpoint: https://HOST")
+        key = Option("--s3-key-file FILE", "s3_key: !secret NAME")
+        raise OptionError(t"An S3 repository needs {endpoint} and {key}")
     host, port = _parse_endpoint(options["s3_endpoint"]) if options.get("s3_endpoint") else (result.host, result.port)
     from_standby = options["backup_from"] == "standby" if options.get("backup_from") else bool(result.standby_port)
     if options.get("backup_port") and not from_standby:
-        raise SetupError("--backup-port needs --backup-from standby")
+        standby = Option("--backup-from standby", "backup_from: standby")
+        raise OptionError(t"{_option('backup_port')} needs {standby}")
     result = replace(
         result,
         standby_port=(options.get("backup_port") or result.standby_port or _BACKUP_PORT) if from_standby else 0,
@@ -78,6 +81,10 @@ def _spelled(option: str) -> str:
     return f"--{option.replace('_', '-')}"
 
 
+def _option(name: str) -> Option:
+    return Option(_spelled(name), name.removesuffix("_file"))
+
+
 def _parse_location(text: str) -> Repository:
     if text.startswith("/"):
         return Repository("/" + os.path.normpath(text).lstrip("/"))
@@ -88,16 +95,17 @@ def _parse_location(text: str) -> Repository:
 
 
 def _parse_endpoint(text: str) -> tuple[str, int]:
+    option = _option("s3_endpoint")
     if "@" in text:
-        raise SetupError("--s3-endpoint must not contain a login. Use --s3-key-file")
+        raise OptionError(t"{option} must not contain a login. Use {_option('s3_key_file')}")
     try:
         url = urlsplit(text if "://" in text else f"https://{text}")
         port = url.port
     except ValueError as error:
-        raise SetupError(f"--s3-endpoint is not a URL: {error}") from None
+        raise OptionError(t"{option} is not a URL: {error}") from None
     if url.scheme != "https" or url.path.strip("/") or url.query or port == 0:
-        raise SetupError("--s3-endpoint must have the form https://HOST or https://HOST:PORT")
-    return parse_host(url.hostname or "", "The host of --s3-endpoint"), port or 443
+        raise OptionError(t"{option} must have the form https://HOST or https://HOST:PORT")
+    return parse_host(url.hostname or "", "The host of the S3 server"), port or 443
 
 
 def read_secrets(options: Mapping[str, Any]) -> dict[SecretName, str]:

@@ -32,6 +32,7 @@ from .ssh import Login, Session
 _HEARTBEAT_SECONDS = 10
 _SILENCE_SECONDS = 60
 _OTHER_SITE_SECONDS = 15
+_LOCK_DIRECTORY = "/run"
 
 
 # ---------------------------------------------------------------- on each machine
@@ -54,7 +55,7 @@ def read(request: Request) -> Report:
 def hold(request: Request) -> Report:
     """The step that locks this machine, reports as `read` does, and then stores each ledger that it receives."""
     name = f"{check_name(request.cluster, 'cluster name')}.{check_name(request.name, 'member name')}"
-    with open(f"/run/patroni-setup.{name}.lock", "w", opener=_private) as lock:
+    with open(f"{_LOCK_DIRECTORY}/patroni-setup.{name}.lock", "w", opener=_private) as lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:

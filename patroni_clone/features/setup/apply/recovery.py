@@ -98,13 +98,11 @@ def _current_contents(directory: Path, record: Record) -> contents.Contents:
         known = stored.cached and stored.cached.plan
         if known and revisions.includes(known, installed) and known.recoveries >= installed.recoveries:
             return stored
-        current, holdings = rebuild.from_member(directory, stored, record), ledger.read(record)
-        applied = holdings.ledger.applied if holdings.ledger else ()
-        is_applied = (
-            applied and stored.description.data == applied[-1] and Authority.read(directory).knows(holdings.installed)
-        )
-        if is_applied and stored.description.keys.revision >= installed.description_revision:
-            return current
+        holdings, description = ledger.read(record), stored.description
+        is_applied = holdings.ledger is not None and holdings.ledger.applied[-1:] == (description.data,)
+        is_current = is_applied and description.keys.revision >= installed.description_revision
+        if is_current and Authority.read(directory).knows(holdings.installed):
+            return rebuild.from_member(directory, stored, record)
     raise SetupError(
         f"{directory} is not the current setup directory of {installed.cluster}. Copy that directory to this "
         "machine and name it with --directory. If it is lost or outdated, run: "

@@ -21,6 +21,9 @@ from ..state import State, advanced
 from .holding import Held
 from .other_site import Link
 
+_SECTIONS = {"settings": "local", "pgbackrest": "pgbackrest"}
+"""The secrets of a bundle that had their own files, each with the key that has replaced that file."""
+
 
 class Target:
     """The state that the machines are to reach. It exists only in memory until `store` is called."""
@@ -31,7 +34,8 @@ class Target:
         self._contents, self._held, self._skip = contents, held, skip
         self._authority = Authority.read(contents.directory)
         own = {name: each for name, each in held.holdings.items() if self._authority.knows(each.installed)}
-        self._ledger = ledger.newest_ledger(own.values())
+        self.ledger = ledger.newest_ledger(own.values())
+        """The newest ledger on the members, or None if no `apply` has left one."""
         self._installed_pairs = {name: each.installed.pairs[name] for name, each in own.items()}
         self.installed = ledger.newest_state(list(own.values()))
         """The newest state on the machines, or None if they are empty."""
@@ -46,9 +50,11 @@ class Target:
         self._supplied = {name: self._supplied_secret(name) for name in sorted(self.description.secret_names)}
         empty = {member.name for member, report in held.reports.items() if report.empty}
         plan = plans.to_plan(self.description, base.plan if base else contents.known, resolve_again=empty)
-        if any(each.has_data for each in own.values()) and any(m.founder and m.name in empty for m in plan.members):
-            plan = plan if plan.pending_follow else plan.of_existing_cluster()  # A founder's machine was replaced.
-        stored_contents.check_sections(self.description, plan)
+        has_data = any(each.has_data for each in own.values())
+        has_empty_founder = any(member.founder and member.name in empty for member in plan.members)
+        if has_data and has_empty_founder and not plan.pending_follow:  # A founder's machine was replaced.
+            plan = plan.of_existing_cluster()
+        stored_contents.check_sections(self.description, plan, self._supplied)
         self._link = Link(contents, self.installed, held)
         plan, passwords = self._link.linked(plan, base)
         self.warnings += self._link.warnings
@@ -59,7 +65,7 @@ class Target:
     @property
     def applied(self) -> tuple[dict[str, Any], ...]:
         """The data of the descriptions that were applied so far, oldest first."""
-        return self._ledger.applied if self._ledger else ()
+        return self.ledger.applied if self.ledger else ()
 
     def resolved(self, data: Any) -> Any:
         """Return a part of this or an applied description with the secrets in place of their names."""
@@ -86,7 +92,8 @@ class Target:
         if installed is None:
             return cached
         new, old = cached.plan, installed.plan
-        is_ahead = ledger.progress(new) > ledger.progress(old) or (not has_member and new.serial == old.serial)
+        completes_witness = not has_member and new.serial == old.serial  # A witness lacks most of the secrets.
+        is_ahead = ledger.progress(new) > ledger.progress(old) or completes_witness
         # A directory of an earlier release may have got its plan through git, without the new passwords.
         same_passwords = all(cached.secrets.get(name) == installed.secrets.get(name) for name in generated_secrets(old))
         lacks_passwords = new.password_serial > old.password_serial and same_passwords
@@ -105,7 +112,7 @@ class Target:
             problem = f"This file is outdated, because the cluster has revision {revision}"
             description.refuse("revision", f"{problem}. {guards.OUTDATED}. {insist}")
         is_imported = not self.applied or stored_contents.FORMER_PLAN in contents.replaced
-        is_known = description.data == last or plan.description_revision
+        is_known = description.data == last or plan.description_revision > 0
         if is_imported and not is_known and self._lacks_change(installed):
             raise SetupError(
                 f"{contents.directory} lacks a change that the members have installed. Use the current setup "
@@ -121,8 +128,10 @@ class Target:
 
     def _lacks_change(self, installed: State) -> bool:
         """Judge a directory of an earlier release. A copy from git lacks the files that have secrets."""
-        contents, keys = self._contents, self.description.data
-        lacks_file = any(name in installed.secrets and key not in keys for name, key in _FORMER_FILES.items())
+        contents, data, keys = self._contents, self.description.data, self.description.keys
+        lacks_section = any(name in installed.secrets and key not in data for name, key in _SECTIONS.items())
+        etcd_files = {name for name in installed.secrets if name.startswith("etcd")}
+        lacks_file = lacks_section or not etcd_files <= plans.supplied_secrets(keys).keys()
         is_behind = contents.known is not None and not revisions.includes(contents.known, installed.plan)
         return is_behind or (lacks_file and contents.cached is None)
 
@@ -165,17 +174,15 @@ class Target:
 
     def record_success(self) -> None:
         """Tell the members that the description is in effect."""
-        is_new = self.applied[-1:] != (self.description.data,)
-        self._write_ledger((*self.applied, self.description.data)[-history.LENGTH :] if is_new else self.applied)
+        applied = self.applied
+        if applied[-1:] != (self.description.data,):
+            applied = (*applied, self.description.data)
+        self._write_ledger(applied[-history.LENGTH :])
 
     def _write_ledger(self, applied: tuple[dict[str, Any], ...]) -> None:
-        old, state = self._ledger, replace(self.state, pairs={}, seen=())
-        is_same = old is not None and (old.state, old.applied) == (state, applied)
-        self._ledger = (
-            old if old and is_same else Ledger(serial=old.serial + 1 if old else 1, state=state, applied=applied)
-        )
-        self._held.store(self._ledger)
-
-
-_FORMER_FILES = {"settings": "local", "pgbackrest": "pgbackrest"}
-"""The secrets of a bundle that had their own files, each with the key that has replaced that file."""
+        state = replace(self.state, pairs={}, seen=())
+        if self.ledger is None:
+            self.ledger = Ledger(serial=1, state=state, applied=applied)
+        elif (self.ledger.state, self.ledger.applied) != (state, applied):
+            self.ledger = replace(self.ledger, serial=self.ledger.serial + 1, state=state, applied=applied)
+        self._held.store(self.ledger)

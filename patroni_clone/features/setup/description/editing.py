@@ -1,21 +1,28 @@
 """Changes the text of a description, and keeps its comments, its order and its quotes."""
 
+import difflib
 import io
+import itertools
 import re
 from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
 from typing import Any
 
 import yaml
 from ruamel.yaml import YAML
-from ruamel.yaml.comments import CommentedMap
+from ruamel.yaml.comments import CommentedMap, CommentedSeq
 from ruamel.yaml.error import YAMLError
 
+from ....config.redact import without_secrets
 from ..plan import SetupError
 from . import reading, secret_names
 from .keys import FILE, REMOVED, Keys
 
 NEW_FILE = "# This file describes the cluster, and has no secret. After an edit, run: patronictl setup apply\n"
 _ORDER = (*Keys.__struct_fields__, "local", "dynamic")
+_MARKERS = ("---", "...")
+"""These lines begin and end a YAML document."""
 _MACHINES = ("members", "witness")
 
 
@@ -32,13 +39,18 @@ def _editor(text: str) -> YAML:
 
 def _node(value: Any) -> Any:
     """Return a value for the editor. PyYAML chooses its quotes, because PyYAML is going to read it."""
-    text = yaml.safe_dump(value, sort_keys=False, width=4096, allow_unicode=True)
-    return _editor("").load(secret_names.as_tags(text))
+    return _editor("").load(secret_names.as_yaml(value))
 
 
 def _key_of(node: Mapping[Any, Any], name: str) -> Any:
     """Return a mapping's own key for a name, which YAML may have read as a number."""
-    return next((key for key in node if str(key) == name), None) or next(iter(_node({name: None})))
+    present = [key for key in node if str(key) == name]
+    return present[0] if present else next(iter(_node({name: None})))
+
+
+def _is_own(node: Any, kind: Any) -> bool:
+    """Return True if a mapping or list can be changed in place, because it shares nothing through an alias."""
+    return isinstance(node, kind) and not (node.anchor.value or getattr(node, "merge", None))
 
 
 def _update(
@@ -48,29 +60,27 @@ def _update(
         node.pop(_key_of(node, name), None)
     for name, value in after.items():
         key, old = _key_of(node, name), before.get(name)
-        present = node.get(key)
+        present: Any = node.get(key)
         if name in before and old == value:
             continue
-        if isinstance(value, Mapping) and isinstance(present, CommentedMap):
+        if isinstance(value, Mapping) and _is_own(present, CommentedMap):
             _update(present, old if isinstance(old, Mapping) else {}, value)
-        elif (
-            isinstance(value, list) and isinstance(old, list) and isinstance(present, list) and len(present) == len(old)
-        ):
+        elif isinstance(value, list) and old and _is_own(present, CommentedSeq) and len(present) == len(old):
             _update_list(present, old, value)
         elif key in node or name not in order:
             node[key] = _node(value)
         else:
             later = order[order.index(name) :]
-            node.insert(next((n for n, each in enumerate(node) if each in later), len(node)), key, _node(value))
+            position = next((number for number, each in enumerate(node) if each in later), len(node))
+            node.insert(position, key, _node(value))
 
 
 def _update_list(node: list[Any], before: list[Any], after: list[Any]) -> None:
     kept = [item for item in before if item in after]
     if kept != after[: len(kept)]:
-        node[:] = _node(after)
-        return
+        kept = []  # The order changes, so all items are written again.
     for number in reversed(range(len(before))):
-        if before[number] not in after:
+        if before[number] not in kept:
             del node[number]
     node.extend(_node(after[len(kept) :]))
 
@@ -85,26 +95,85 @@ def with_removals(before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[s
     return marked
 
 
-def edited(text: str, before: Mapping[str, Any], after: Mapping[str, Any], local_text: str = "") -> str:
-    """Return the text with the changes from the keys `before` to the keys `after`. Raises SetupError.
-
-    `local_text` is a spelling of the new `local`, with comments."""
+def edited(text: str, before: Mapping[str, Any], after: Mapping[str, Any]) -> str:
+    """Return the text with the changes from the keys `before` to the keys `after`. Raises SetupError."""
+    lines, ending = _content_lines(text or NEW_FILE)
     editor, result = _editor(text), io.StringIO()
     try:
-        root = editor.load(text) or CommentedMap()
+        root = editor.load(_without_tabs("".join(line.text for line in lines))) or CommentedMap()
         _update(root, before, after, _ORDER)
-        if local_text:
-            del root["local"]
         editor.dump(root, result)
     except YAMLError:
         raise SetupError(f"{FILE} cannot be edited by this command. Make the change in an editor") from None
-    revised = result.getvalue() if text.strip() else NEW_FILE + result.getvalue()
-    if not local_text:
-        return revised
+    if not lines:
+        return ending + result.getvalue()
+    heading, lines[0] = lines[0].above, _Line("", lines[0].text)  # The heading also stays above a new first key.
+    new_lines = result.getvalue().splitlines(keepends=True)
+    merged = _merged(lines, new_lines, keep_spaces=True)
+    if not _mean_the_same(_without_tabs(merged), result.getvalue()):  # The text has several styles of indentation.
+        merged = _merged(lines, new_lines, keep_spaces=False)
+    return heading + merged + ending
+
+
+def with_local(text: str, local: Mapping[str, Any], spelling: str) -> str:
+    """Add the key `local` to a text that has no content for it. Raises SetupError.
+
+    `spelling` is that content as a file of its own. Its comments are kept, unless they seem to have a secret."""
+    if without_secrets(spelling) == spelling:
+        lines = (line for line in spelling.splitlines() if line.rstrip() not in _MARKERS)
+        indented = "".join(f"  {line}".rstrip() + "\n" for line in lines)
+        revised = f"{edited(text, {'local': None}, {})}local:\n{indented}"
+        with suppress(SetupError):
+            if reading.parse(revised).data.get("local") == local:
+                return revised
+    return edited(text, {}, {"local": local})
+
+
+@dataclass(frozen=True)
+class _Line:
+    """A line with content, and the comments and empty lines above it."""
+
+    above: str
+    text: str
+
+
+def _content_lines(text: str) -> tuple[list[_Line], str]:
+    """Return the lines with content, and the comments after the last one.
+
+    The editor would attach a line of comment to the value above it, and delete the two together."""
+    scalars: list[Any] = [token for token in yaml.scan(text, secret_names.LOADER) if token.id == "<scalar>"]
+    in_values = {number for token in scalars for number in range(token.start_mark.line, token.end_mark.line)}
+    lines, above = [], ""
+    for number, line in enumerate(text.removesuffix("\n").split("\n")):
+        content = line.partition("#")[0].strip()
+        if number in in_values or (content and content not in _MARKERS):
+            lines.append(_Line(above, f"{line}\n"))
+            above = ""
+        else:
+            above += f"{line}\n"
+    return lines, above
+
+
+def _merged(old: list[_Line], new: list[str], *, keep_spaces: bool) -> str:
+    """Return the new lines, with each comment above the line that has taken the place of its old one."""
+    old_words, new_words = [tuple(line.text.split()) for line in old], [tuple(line.split()) for line in new]
+    matcher = difflib.SequenceMatcher(None, old_words, new_words, autojunk=False)
+    result = []
+    for change, old_start, old_end, new_start, new_end in matcher.get_opcodes():
+        replaced = old[old_start:old_end]
+        texts = [line.text for line in replaced] if keep_spaces and change == "equal" else new[new_start:new_end]
+        for above, text in itertools.zip_longest((line.above for line in replaced), texts, fillvalue=""):
+            result += [above, text]
+    return "".join(result)
+
+
+def _without_tabs(text: str) -> str:
+    """Return a text for the editor, which accepts no tab between words. Unchanged lines keep their tabs."""
+    return text.replace("\t", " ")
+
+
+def _mean_the_same(first: str, second: str) -> bool:
     try:
-        indented = "".join(f"  {line}".rstrip() + "\n" for line in local_text.splitlines() if line.rstrip() != "---")
-        if reading.parse(revised := f"{revised}local:\n{indented}").data.get("local") == after["local"]:
-            return revised
-    except SetupError:
-        pass
-    return edited(text, before, after)
+        return bool(yaml.load(first, yaml.BaseLoader) == yaml.load(second, yaml.BaseLoader))
+    except yaml.YAMLError:
+        return False

@@ -3,7 +3,7 @@
 import hashlib
 import json
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 Data = Mapping[str, Any]
 
@@ -15,15 +15,21 @@ def digest(data: Data) -> str:
     return hashlib.sha256(json.dumps(data, sort_keys=True).encode()).hexdigest()[:16]
 
 
-def _facts(data: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, ...], str]]:
-    """Yield each value with its path. Each item of a list is a value."""
+class _Key(NamedTuple):
+    """The path of a value. An item of a list has no name, so its own value identifies it."""
+
+    path: tuple[str, ...]
+    item: str | None = None
+
+
+def _values(data: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[_Key, Any]]:
     if isinstance(data, Mapping):
         for name, value in data.items():
-            yield from _facts(value, (*path, name))
+            yield from _values(value, (*path, name))
     elif isinstance(data, list):
-        yield from ((path, json.dumps(item, sort_keys=True)) for item in data)
+        yield from ((_Key(path, json.dumps(item, sort_keys=True)), item) for item in data)
     elif path != ("revision",):
-        yield path, json.dumps(data)
+        yield _Key(path), data
 
 
 def undone_keys(wanted: Data, applied: Sequence[Data]) -> list[str]:
@@ -33,11 +39,12 @@ def undone_keys(wanted: Data, applied: Sequence[Data]) -> list[str]:
     else was edited in it."""
     if not applied or wanted == applied[-1]:
         return []
-    facts, latest = set(_facts(wanted)), set(_facts(applied[-1]))
+    new, latest = dict(_values(wanted)), dict(_values(applied[-1]))
     for earlier in reversed(applied[:-1]):
-        changed = latest ^ (old := set(_facts(earlier)))
-        if changed and facts & changed == old & changed:
-            return sorted({".".join(path) for path, _ in changed})
+        old = dict(_values(earlier))
+        changed = [key for key in old | latest if old.get(key) != latest.get(key)]
+        if changed and all(new.get(key) == old.get(key) for key in changed):
+            return sorted({".".join(key.path) for key in changed})
         if not changed and wanted == earlier:  # Only the order of a list has changed, as that of the rules of pg_hba.
-            return [name for name in {**earlier, **applied[-1]} if earlier.get(name) != applied[-1].get(name)]
+            return [name for name in earlier if earlier[name] != applied[-1].get(name)]
     return []

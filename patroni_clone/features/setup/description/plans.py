@@ -1,7 +1,6 @@
 """Turns a description into a plan, and a plan into the keys that describe it."""
 
 import os
-import re
 from collections.abc import Collection, Mapping
 from typing import Any
 
@@ -52,7 +51,7 @@ def to_plan(description: Description, previous: Plan | None, resolve_again: Coll
     keys = description.keys
     if previous is not None and previous.cluster != keys.cluster:
         description.refuse("cluster", f"The cluster {previous.cluster} cannot be renamed. Write its name again")
-    plan = _with_machines(description, previous or _new_plan(description), previous is None, resolve_again)
+    plan = _with_machines(description, previous, resolve_again)
     plan = replace(
         plan,
         failover_time=plan.failover_time if keys.failover_time is None else keys.failover_time,
@@ -77,6 +76,17 @@ def to_plan(description: Description, previous: Plan | None, resolve_again: Coll
     return plan
 
 
+def provisional(description: Description, known: Plan | None) -> Plan:
+    """Return a plan for checking the description before any machine is asked. Raises SetupError.
+
+    `known` may be outdated. It contributes only the IP addresses, because a lost machine's name may not resolve."""
+    if known is None:
+        return to_plan(description, None)
+    plan = replace(_new_plan(description), members=known.members, witness=known.witness)
+    roles = Roles(**asdict(description.keys.roles))
+    return to_plan(description, replace(plan, roles=roles, recoveries=max(plan.recoveries, known.recoveries)))
+
+
 def _new_plan(description: Description) -> Plan:
     """Return the values of a new cluster for the keys that may be omitted.
 
@@ -87,6 +97,7 @@ def _new_plan(description: Description) -> Plan:
     if members == 2 and not keys.replication:
         description.refuse("members", "Two members need the key replication. Write sync, sync-strict or async")
     dcs = keys.dcs or ("etcd" if keys.etcd.urls else "raft")
+    is_recovered = bool(keys.removed) and dcs != "etcd" and len(keys.addresses) < plans.DCS_SERVERS
     return Plan(
         keys.cluster,
         (),
@@ -97,7 +108,7 @@ def _new_plan(description: Description) -> Plan:
         locale="" if keys.follow or keys.source else locale_names.AUTO,
         etcd_peers_by_ip=dcs == "new-etcd",
         hides_statements=True,
-        recoveries=int(bool(keys.removed) and dcs != "etcd" and len(keys.addresses) < plans.DCS_SERVERS),
+        recoveries=1 if is_recovered else 0,
     )
 
 
@@ -120,29 +131,33 @@ def machines(
     return found
 
 
-def _with_machines(description: Description, previous: Plan, is_new: bool, resolve_again: Collection[str]) -> Plan:
+def _with_machines(description: Description, previous: Plan | None, resolve_again: Collection[str]) -> Plan:
     """Return the plan with the described machines and DCS."""
-    keys, known = description.keys, None if is_new else previous
-    members, witnesses = (machines(description, section, known, resolve_again) for section in ("members", "witness"))
+    keys = description.keys
+    members = machines(description, "members", previous, resolve_again)
+    witnesses = machines(description, "witness", previous, resolve_again)
     if not members:
         description.refuse("members", "The cluster needs members. Write, for example: db1: 10.0.0.1")
     if len(witnesses) > 1:
         description.refuse("witness", f"A cluster can have only one witness. Mark the others as {REMOVED}")
+    witness = witnesses[0] if witnesses else None
+    if previous is None:
+        plan = replace(_new_plan(description), witness=witness, etcd_servers=(*members, *witnesses))
+        has_existed = bool(keys.removed or keys.follow)
+        return plan.with_members(members).of_existing_cluster() if has_existed else plan.with_members(members)
+
     # The order of the members is that of their arrival, so another order in the file changes nothing.
     arrival = {member.name: number for number, member in enumerate(previous.members)}
     members.sort(key=lambda member: arrival.get(member.name, len(arrival)))
-    plan = replace(previous, dcs=keys.dcs or previous.dcs, witness=witnesses[0] if witnesses else None)
-    if is_new or plan.dcs != previous.dcs:
-        plan = replace(plan, etcd_servers=(*members, *witnesses))
-    elif (tuple(members), plan.witness) == (previous.members, previous.witness):
-        return plan
-    plan = plan.with_members(members)
-    if is_new:
-        has_existed = bool(keys.removed or keys.follow)
-    else:
-        replaced = any(previous.machine(each.name) not in (None, each) for each in plan.machines)
-        has_existed = replaced or plan.dcs != previous.dcs or plan.witness not in (None, previous.witness)
-    return plan.of_existing_cluster() if has_existed else plan
+    dcs = keys.dcs or previous.dcs
+    if (tuple(members), witness, dcs) == (previous.members, previous.witness, previous.dcs):
+        return previous
+    servers = previous.etcd_servers if dcs == previous.dcs else (*members, *witnesses)
+    plan = replace(previous, dcs=dcs, witness=witness, etcd_servers=servers).with_members(members)
+    replaces_machine = any(previous.machine(each.name) not in (None, each) for each in plan.machines)
+    gains_witness = witness not in (None, previous.witness)
+    # After these changes, an empty member could otherwise mistake the cluster for a new one, and run initdb.
+    return plan.of_existing_cluster() if replaces_machine or gains_witness or dcs != previous.dcs else plan
 
 
 def _etcd(plan: Plan, keys: Keys) -> Plan:
@@ -157,11 +172,7 @@ def _etcd(plan: Plan, keys: Keys) -> Plan:
 
 def _storage(storage: sections.StorageKeys) -> Repository:
     options = {_OPTIONS_OF_FILES.get(key, key): value for key, value in asdict(storage).items()}
-    try:
-        found = repository.from_options(options)
-    except SetupError as error:  # The message must name the keys, and not the options of `set-repository`.
-        as_key = re.sub(r"--([a-z0-9-]+?)(-file)?\b(?!-)( FILE)?", lambda m: m[1].replace("-", "_"), error.message)
-        raise SetupError(as_key) from None
+    found = repository.from_options(options)
     assert found is not None
     return found
 

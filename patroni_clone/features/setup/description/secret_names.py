@@ -5,15 +5,19 @@ The file writes `!secret NAME` as a YAML tag. In the parsed data, such a *refere
 import itertools
 import json
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 import yaml
 
 from ....config.redact import redacted
 
+LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
+"""The daemon's loader. Only the one in C accepts a tab between words."""
 TAG = "!secret"
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,99}")
+OPEN_SECTIONS = ("local", "dynamic", "pgbackrest")
+"""The keys below which any value may be a secret."""
 _SECRET_OPTION = re.compile(r"-(pass|passphrase|key|key-secret|token|customer-key)\Z")
 
 
@@ -28,7 +32,7 @@ def name_in(value: object) -> str | None:
 
 def as_strings(text: str) -> str:
     """Return the YAML text with each reference as a quoted string on the same line. Raises YAMLError."""
-    tokens: list[Any] = list(yaml.scan(text, yaml.SafeLoader))
+    tokens: list[Any] = list(yaml.scan(text, LOADER))
     for tag, name in reversed(list(itertools.pairwise(tokens))):
         if tag.id == "<tag>" and "".join(map(str, tag.value)) == TAG:
             has_name = name.id == "<scalar>" and name.end_mark.line == tag.start_mark.line
@@ -37,8 +41,9 @@ def as_strings(text: str) -> str:
     return text
 
 
-def as_tags(text: str) -> str:
-    """Return a text that PyYAML has written with a tag in place of each reference."""
+def as_yaml(data: Any) -> str:
+    """Return the data as YAML, with a tag in place of each reference."""
+    text = yaml.safe_dump(data, sort_keys=False, width=4096, allow_unicode=True)
     return re.sub(rf"'({TAG} {NAME.pattern})'$", r"\1", text, flags=re.MULTILINE)
 
 
@@ -52,10 +57,10 @@ def mapped(data: Any, change: Callable[[str, Any], Any], path: str = "") -> Any:
     return change(path, data)
 
 
-def scalars(data: Any) -> Iterator[tuple[str, Any]]:
+def scalars(data: Any) -> list[tuple[str, Any]]:
     found: list[tuple[str, Any]] = []
     mapped(data, lambda path, value: found.append((path, value)))
-    return iter(found)
+    return found
 
 
 def references(data: Any) -> dict[str, str]:
@@ -68,16 +73,27 @@ def resolved(data: Any, supplied: Mapping[str, str]) -> Any:
     return mapped(data, lambda _, value: value if (name := name_in(value)) is None else supplied[name].rstrip("\r\n"))
 
 
+def partly_resolved(data: Any, known: Mapping[str, str]) -> Any:
+    """Like `resolved`, but a reference remains if its secret is not known."""
+    return resolved(data, {name: known.get(name) or reference(name) for name in references(data).values()})
+
+
+def hidden(message: str, data: Any, known: Mapping[str, str]) -> str:
+    """Return a message with references in place of the secrets that the data names."""
+    for name in references(data).values():
+        if content := known.get(name, "").strip():
+            message = message.replace(content, reference(name))
+    return message
+
+
 def is_literal_secret(path: str, value: object) -> bool:
     """Return True if a value of `local`, `dynamic` or `pgbackrest` must not be in git. `path` begins with that key."""
     section, _, inner = re.sub(r"(\.\d+)+\Z", "", path).partition(".")
-    if (
-        value in (None, "", True, False)
-        or name_in(value) is not None
-        or section not in ("local", "dynamic", "pgbackrest")
-    ):
+    is_trivial = value in (None, "", True, False)
+    if section not in OPEN_SECTIONS or is_trivial or name_in(value) is not None:
         return False
-    return bool(section == "pgbackrest" and _SECRET_OPTION.search(inner)) or redacted(value, inner) != value
+    is_secret_option = section == "pgbackrest" and _SECRET_OPTION.search(inner) is not None
+    return is_secret_option or redacted(value, inner) != value
 
 
 def extracted(data: Mapping[str, Any], known: Mapping[str, str]) -> tuple[dict[str, Any], dict[str, str]]:
@@ -89,7 +105,8 @@ def extracted(data: Mapping[str, Any], known: Mapping[str, str]) -> tuple[dict[s
     def extract(path: str, value: Any) -> Any:
         if not is_literal_secret(path, value):
             return value
-        content, stem = f"{value}\n", re.sub(r"[^A-Za-z0-9_-]+", "-", "-".join(path.split(".")[-2:]))[:80].strip("-_")
+        content, last_keys = f"{value}\n", "-".join(path.split(".")[-2:])
+        stem = re.sub(r"[^A-Za-z0-9_-]+", "-", last_keys)[:80].strip("-_")
         name = name_for(content, stem, {**known, **found})
         found[name] = content
         return reference(name)

@@ -25,7 +25,7 @@ import msgspec
 from ....domain.advice import patronictl
 from .. import pgbackrest_options, revisions
 from ..authority import CA_FILE
-from ..bundle import STATE_FILE, SecretName, generated_secrets
+from ..bundle import STATE_FILE, SecretName, generated_secrets, repository_secrets
 from ..changes import entries, read_text
 from ..description import editing, plans, reading, secret_names
 from ..description.keys import FILE, REMOVED
@@ -33,6 +33,7 @@ from ..description.reading import Description
 from ..plan import Member, Plan, SetupError
 from ..settings import validation
 from ..state import Pair, State
+from .former_rules import MOVE_HEADER
 
 FORMER_PLAN, FORMER_SETTINGS, FORMER_OPTIONS = "plan.json", "settings.yml", "pgbackrest.conf"
 _FORMER_COPIES = ("secrets/settings", "secrets/pgbackrest")
@@ -63,7 +64,7 @@ class Contents:
 
     def check(self) -> None:
         """Find the mistakes of the description without any machine. The copy of the state may be outdated."""
-        check_sections(self.description, plans.to_plan(self.description, None))
+        check_sections(self.description, plans.provisional(self.description, self.known), {})
 
     def secret(self, name: str) -> str | None:
         """Return the content of a supplied secret, or None if the directory lacks it. Raises SetupError."""
@@ -80,7 +81,8 @@ class Contents:
 
 def read(directory: Path) -> Contents | None:
     """Return the contents, or None if the directory describes no cluster. Raises SetupError."""
-    description, cached = reading.read(directory), _decoded(directory / "secrets" / STATE_FILE, State)
+    description, secrets_directory = reading.read(directory), directory / "secrets"
+    cached = _decoded(secrets_directory / STATE_FILE, State) if os.path.isdir(secrets_directory) else None
     former_plan = _decoded(directory / FORMER_PLAN, Plan)
     if description is not None:
         if former_plan is not None and not (cached and revisions.includes(cached.plan, former_plan)):
@@ -88,14 +90,14 @@ def read(directory: Path) -> Contents | None:
         return with_former_files(Contents(directory, description, cached, cached.plan if cached else None))
     if former_plan is not None:
         cached = _former_state(directory, former_plan)
-        known = former_plan
-        keys = _keys(former_plan, [*entries(directory / "secrets"), *(["etcd"] if former_plan.etcd_username else [])])
-        text, secrets = editing.edited("", {}, keys), dict[str, str]()
-    elif cached is not None:  # The description was deleted, or `create` was interrupted.
-        known, (text, secrets) = cached.plan, described(cached)
-    else:
-        return None
-    return with_former_files(Contents(directory, reading.parse(text, str(directory / FILE)), cached, known, secrets))
+        etcd_files = [*entries(secrets_directory), *(["etcd"] if former_plan.etcd_username else [])]
+        description = reading.parse(editing.edited("", {}, _keys(former_plan, etcd_files)), str(directory / FILE))
+        return with_former_files(Contents(directory, description, cached, former_plan))
+    if cached is not None:  # The description was deleted, or `create` was interrupted.
+        text, secrets = described(cached)
+        description = reading.parse(text, str(directory / FILE))
+        return with_former_files(Contents(directory, description, cached, cached.plan, secrets))
+    return None
 
 
 def require(directory: Path) -> Contents:
@@ -141,14 +143,18 @@ def described(state: State, last_applied: Mapping[str, Any] = {}) -> tuple[str, 
     keys |= {name: last_applied[name] for name in ("update", "dynamic") if name in last_applied}
     if revision := max(plan.description_revision, last_applied.get("revision", 0)):
         keys["revision"] = revision
-    text = editing.edited("", {}, keys, settings if keys.get("local") == sections["local"] != {} else "")
+    text = editing.edited("", {}, {name: value for name, value in keys.items() if name != "local"})
+    if "local" in keys:
+        text = editing.with_local(text, keys["local"], settings)
     return text, {name: (known | secrets)[name] for name in secret_names.references(keys).values()}
 
 
 def _former_state(directory: Path, plan: Plan) -> State | None:
     """Return the state in a directory of release 2.0.0 or earlier, or None if it is a copy without the passwords."""
-    files = {name: read_text(directory / "secrets" / name) for name in get_args(SecretName)}
-    secrets = {name: text for name, text in files.items() if text and (plan.dcs == "etcd" or "etcd" not in name)}
+    # The directory also has the secrets of a previous DCS or repository, which are in no bundle.
+    etcd_files = [name for name in get_args(SecretName) if name.startswith("etcd") and plan.dcs == "etcd"]
+    in_bundles = (*generated_secrets(plan), *etcd_files, *repository_secrets(plan), "settings", "pgbackrest")
+    secrets: dict[Any, str] = {name: text for name in in_bundles if (text := read_text(directory / "secrets" / name))}
     ca = read_text(directory / CA_FILE)
     if ca is None or not secrets.keys() >= set(generated_secrets(plan)):
         return None
@@ -182,7 +188,7 @@ def with_former_files(contents: Contents, *, absorb_settings: bool = True) -> Co
     directory, cluster = contents.directory, contents.description.keys.cluster
     settings, options = former_settings(directory) if absorb_settings else "", _former_text(directory / FORMER_OPTIONS)
     document = validation.parse(settings, str(directory / FORMER_SETTINGS))
-    if document.data:
+    if document.data or document.duplicates:
         validation.check(document, contents.plan())
     sections = {
         "pgbackrest": (FORMER_OPTIONS, pgbackrest_options.as_keys(options, cluster, str(directory / FORMER_OPTIONS))),
@@ -192,7 +198,7 @@ def with_former_files(contents: Contents, *, absorb_settings: bool = True) -> Co
         present = contents.description.data.get(key)
         if content and not present:
             contents = with_section(contents, key, content, settings if key == "local" else "")
-        elif content and secret_names.resolved(present, _known_secrets(contents)) != content:
+        elif content and secret_names.resolved(present, known_secrets(contents)) != content:
             raise SetupError(
                 f"{directory / name} would be ignored, because the key {key} of {FILE} replaces it. Make your change "
                 f"there, and delete {name}"
@@ -202,21 +208,24 @@ def with_former_files(contents: Contents, *, absorb_settings: bool = True) -> Co
     return replace(contents, replaced=replaced)
 
 
-def _known_secrets(contents: Contents) -> dict[str, str]:
+def known_secrets(contents: Contents) -> dict[str, str]:
+    """Return the secrets by name. One that the description names is empty if the directory lacks it."""
     cached = contents.cached.all_supplied if contents.cached else {}
     files = (name for name in entries(contents.directory / "secrets") if secret_names.NAME.fullmatch(name))
-    names = {*contents.description.secret_names, *contents.new_secrets, *cached, *files}
+    names = {*contents.description.secret_names, *contents.new_secrets, *cached, *files} - {STATE_FILE}
     return {name: contents.secret(name) or "" for name in names}
 
 
 def with_section(contents: Contents, key: str, content: Mapping[str, Any], text: str = "") -> Contents:
     """Return the contents with another `local` or `pgbackrest`, whose secrets get files. `text` spells the former."""
     description = contents.description
-    section, secrets = secret_names.extracted({key: content} if content else {}, _known_secrets(contents))
+    section, secrets = secret_names.extracted({key: content} if content else {}, known_secrets(contents))
     before = {key: description.data[key]} if key in description.data else {}
-    keeps_comments = content and not secrets and not before  # A comment may repeat a secret.
-    revised = editing.edited(description.text, before, section, text if keeps_comments else "")
-    return with_text(contents, revised, secrets)
+    if before or not (section and text):
+        return with_text(contents, editing.edited(description.text, before, section), secrets)
+    if secrets:  # A comment may repeat a secret, so only that of `create --follow` is kept.
+        text = (MOVE_HEADER if MOVE_HEADER in text else "") + secret_names.as_yaml(section[key])
+    return with_text(contents, editing.with_local(description.text, section[key], text), secrets)
 
 
 def with_text(contents: Contents, text: str, secrets: Mapping[str, str] = {}) -> Contents:
@@ -232,9 +241,14 @@ def local_settings(directory: Path) -> dict[str, Any]:
     return contents.description.local.data
 
 
-def check_sections(description: Description, plan: Plan) -> None:
-    """Check `local` and `pgbackrest`. Raises SetupError."""
-    validation.check(description.local, plan, secret_names.references(description.local.data))
+def check_sections(description: Description, plan: Plan, secrets: Mapping[str, str]) -> None:
+    """Check `local` and `pgbackrest`, including the values that are among the `secrets`. Raises SetupError."""
+    local = replace(description.local, data=secret_names.partly_resolved(description.local.data, secrets))
+    unknown = secret_names.references(local.data)
+    try:
+        validation.check(local, plan, unknown)
+    except SetupError as error:
+        raise SetupError(secret_names.hidden(error.message, description.local.data, secrets)) from None
     with description.at("pgbackrest"):
         if pgbackrest_options.as_text(description.keys.pgbackrest) and plan.repository is None:
             set_repository = patronictl("setup set-repository", operands=["LOCATION"])

@@ -54,7 +54,8 @@ def create(
         plan = replace(plan, memory=plan.memory or "auto", hides_statements=True, certificate_days=options.days)
     else:
         plan = _as_revision_of(stored, plan, directory, force=options.force)
-        check_same_repository(directory, stored, plan, supplied.repository_secrets, force=options.force)
+        replaces = check_same_repository(directory, stored, plan, supplied.repository_secrets, force=options.force)
+        supplied = replace(supplied, replaces_repository=replaces)
     if stored is None and not other_machine:
         local_version = _check_first_machine(plan, options.bin_dir)
         plan = replace(plan, version=plan.version if plan.follow else local_version)  # A copy keeps its version.

@@ -14,7 +14,7 @@ from .. import clients, hba, printing, readers
 from ..authority import CA_FILE, KEY_FILE, Authority
 from ..bundle import OWN_SECRETS, STATE_FILE, SecretName, encode, generated_secrets, repository_secrets
 from ..changes import Changes, entries, is_generated
-from ..description import editing, guards, history, plans, reading
+from ..description import editing, guards, history, plans, reading, secret_names
 from ..description.keys import FILE
 from ..plan import Plan, SetupError
 from ..plan_checks import check
@@ -51,6 +51,14 @@ class Supplied(Struct, frozen=True, kw_only=True):
     """The new value of the key other_site, which the plan of a directory without a copy of the state lacks."""
     from_other_site: bool = False
     """The change comes from the other site's directory, so it is not passed back."""
+    replaces_repository: bool = False
+    """The operator has agreed to give up the backups in the previous repository."""
+
+    @property
+    def operators_secrets(self) -> dict[SecretName, str]:
+        """The secrets that the description names, by their names in the bundles."""
+        given = {**(self.secrets or {}), **self.repository_secrets}
+        return {name: content for name, content in given.items() if name not in OWN_SECRETS}
 
 
 _USUAL_ISSUANCE, _NOTHING_SUPPLIED = Issuance(), Supplied()
@@ -69,7 +77,8 @@ def require_plan(directory: Path) -> Plan:
 def check_unused(directory: Path) -> None:
     """Check that a directory without a description may become a setup directory."""
     prepared = {FORMER_SETTINGS, FORMER_OPTIONS, ".git", gitignore.FILE}
-    found = {name for name in entries(directory) if not name.startswith((f".{KEY_FILE}.", f".{CA_FILE}."))} - prepared
+    temporary = (f".{KEY_FILE}.", f".{CA_FILE}.")
+    found = {name for name in entries(directory) if not name.startswith(temporary)} - prepared
     is_unfinished = found - {KEY_FILE, CA_FILE} == {"members", "secrets"}  # `create` writes these before the state.
     if found and not is_unfinished:
         raise SetupError(f"{directory} is not empty. Name a new directory with --directory")
@@ -93,11 +102,16 @@ def write_directory(
     check(plan)
     if stored is not None and not quiet:
         hba.show_planned(stored, plan)
-    before = None if stored is None else supplied.contents or stored_contents.require(directory)
-    contents, plan = _edited(directory, before, stored, plan, supplied, lost=lost)
-    stored_contents.check_sections(contents.description, plan)
+    if stored is None:
+        before, contents = None, _created(directory, plan, supplied)
+    else:
+        before = supplied.contents or stored_contents.require(directory)
+        contents, plan = _edited(before, stored, plan, supplied, lost=lost)
+    secrets = stored_contents.known_secrets(contents)
+    stored_contents.check_sections(contents.description, plan, secrets)
     if not quiet:
-        for warning in own_rules.pooler_warnings(contents.description.local.data, plan):
+        local = secret_names.partly_resolved(contents.description.local.data, secrets)
+        for warning in own_rules.pooler_warnings(local, plan):
             printing.say(f"Warning: {warning}")
     authority, state = Authority.read(directory), None
     if before is None or before.cached is not None:
@@ -127,66 +141,66 @@ def remembering(state: State, *descriptions: Mapping[str, Any]) -> State:
     return replace(state, seen=tuple(seen)[-history.LENGTH :])
 
 
-def _edited(
-    directory: Path, before: Contents | None, stored: Plan | None, plan: Plan, supplied: Supplied, *, lost: bool
-) -> tuple[Contents, Plan]:
+def _created(directory: Path, plan: Plan, supplied: Supplied) -> Contents:
+    """Return the contents of a new directory, with the files that the operator has prepared there."""
+    secrets = {plan.secret_name(name): content for name, content in supplied.operators_secrets.items()}
+    keys = plans.describe(plan, secrets if plan.dcs == "etcd" else ())
+    description = reading.parse(editing.edited("", {}, keys), str(directory / FILE))
+    contents = _with_settings(Contents(directory, description, None, plan, secrets), supplied.settings)
+    prepared = stored_contents.with_former_files(contents, absorb_settings=supplied.settings is None)
+    return dataclasses.replace(prepared, known=None)
+
+
+def _edited(before: Contents, stored: Plan, plan: Plan, supplied: Supplied, *, lost: bool) -> tuple[Contents, Plan]:
     """Return the contents with the command's change, and the plan with the names of the secrets that it supplies."""
-    in_use = plans.supplied_secrets(before.description.keys) if before else {}
-    revision = before.description.keys.revision + 1 if before else 0
-    plan, secrets = _with_named_secrets(directory, before, plan, supplied, revision)
-    etcd_files = {name for name in (*in_use, *(supplied.secrets or ())) if plan.dcs == "etcd"}
-    old = plans.describe(stored, in_use) if stored else {}
+    in_use = plans.supplied_secrets(before.description.keys)
+    revision = before.description.keys.revision + 1
+    plan, secrets = _with_named_secrets(before, plan, supplied, revision)
+    old = plans.describe(stored, in_use)
+    etcd_files = {*in_use, *supplied.operators_secrets} if plan.dcs == "etcd" else set()
     new = editing.with_removals(old, plans.describe(plan, etcd_files))
     if supplied.other_site:
         new["other_site"] = supplied.other_site
-    if stored and stored.repository and any(old["repository"].get(k) != new["repository"].get(k) for k in _IDENTITY):
-        new["repository"]["replaces"] = stored.repository.location  # The command has demanded --force for this.
-    if before is None:
-        description = reading.parse(editing.edited("", old, new), str(directory / FILE))
-        contents = Contents(directory, description, None, plan, secrets)
-    else:
-        text = editing.edited(before.description.text, old, new) if old != new else before.description.text
-        contents = stored_contents.with_text(before, text, secrets)
+    if supplied.replaces_repository and stored.repository:
+        new["repository"]["replaces"] = stored.repository.location
+    text = editing.edited(before.description.text, old, new) if old != new else before.description.text
+    contents = stored_contents.with_text(before, text, secrets)
     settings = supplied.settings
-    if before and stored and settings is None:
-        settings = former_rules.revised_settings(contents.description, stored, plan, lost=lost)
-    if settings is not None:
-        contents = stored_contents.with_section(contents, "local", validation.parse(settings).data, settings)
-    if before is None:
-        prepared = stored_contents.with_former_files(contents, absorb_settings=settings is None)
-        return dataclasses.replace(prepared, known=None), plan
+    if settings is None:
+        known = stored_contents.known_secrets(contents)
+        settings = former_rules.revised_settings(contents.description, known, stored, plan, lost=lost)
+    contents = _with_settings(contents, settings)
     if contents.description.data != before.description.data:
-        contents = stored_contents.with_text(
-            contents, editing.edited(contents.description.text, {}, {"revision": revision})
-        )
+        text = editing.edited(contents.description.text, {}, {"revision": revision})
+        contents = stored_contents.with_text(contents, text)
+    contents = dataclasses.replace(contents, description=contents.description.at_lines_of(before.description))
     return contents, replace(plan, description_revision=contents.description.keys.revision)
 
 
-_IDENTITY = ("location", "s3_endpoint", "passphrase")
-"""The keys of a repository with which its backups can be read."""
+def _with_settings(contents: Contents, settings: str | None) -> Contents:
+    if settings is None:
+        return contents
+    return stored_contents.with_section(contents, "local", validation.parse(settings).data, settings)
 
 
-def _with_named_secrets(
-    directory: Path, before: Contents | None, plan: Plan, supplied: Supplied, revision: int
-) -> tuple[Plan, dict[str, str]]:
+def _with_named_secrets(before: Contents, plan: Plan, supplied: Supplied, revision: int) -> tuple[Plan, dict[str, str]]:
     """Give each secret that the command supplies a name. A new value gets a new one, which the members do not have."""
-    given = {**(supplied.secrets or {}), **supplied.repository_secrets}
-    in_use = plans.supplied_secrets(before.description.keys) if before else {}
+    in_use, known = plans.supplied_secrets(before.description.keys), stored_contents.known_secrets(before)
     names, secrets = dict(plan.secret_names), {}
-    for own_name, content in given.items():
-        name = plan.secret_name(own_name)
-        present = before.secret(name) if before else None
-        if own_name in OWN_SECRETS or (present == content and own_name in in_use):
+    for own_name, content in supplied.operators_secrets.items():
+        name = in_use.get(own_name, own_name)
+        if known.get(name) and known[name].strip() == content.strip():
+            names[own_name] = name
             continue
-        if present is not None and own_name.startswith("etcd"):
-            path = directory / "secrets" / name
+        if known.get(name) and own_name.startswith("etcd"):
+            path = before.directory / "secrets" / name
             raise SetupError(f"{path} does not match the --etcd options. Give a new file a new name in {FILE}")
-        if present is not None or own_name in in_use:
-            stem, extension = os.path.splitext(own_name)
-            names[own_name] = name = f"{stem}-{revision}{extension}"
-        secrets[name] = content
-    needed = {*repository_secrets(plan), *(name for name in names if name.startswith("etcd"))}
-    return replace(plan, secret_names={own: name for own, name in names.items() if own in needed}), secrets
+        if name in known:  # Other copies of the directory may know further names, but none with this revision.
+            name = secret_names.name_for(content, f"{own_name}-{revision}", known)
+        names[own_name], secrets[name] = name, content
+    needed = {*repository_secrets(plan), *(own for own in names if own.startswith("etcd") and plan.dcs == "etcd")}
+    renamed = {own: name for own, name in names.items() if own in needed and name != own}
+    return replace(plan, secret_names=renamed), secrets
 
 
 def _next_state(contents: Contents, plan: Plan, authority: Authority, issuance: Issuance, supplied: Supplied) -> State:
@@ -195,6 +209,7 @@ def _next_state(contents: Contents, plan: Plan, authority: Authority, issuance: 
         authority.create(plan, previous)
     if previous is not None:
         guards.check_generations(description, previous.plan)
+        guards.check_omissions(description, previous)
     plan, ca = authority.chosen(previous, plan, days)
     secrets = {name: contents.require_secret(name) for name in description.secret_names}
     first_passwords = {} if previous else supplied.secrets or {}

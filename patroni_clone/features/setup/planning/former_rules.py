@@ -1,7 +1,7 @@
 """Finds the rules of pg_hba in the description that admit only the address of a member that leaves the cluster."""
 
 import ipaddress
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 
 import yaml
@@ -10,6 +10,7 @@ from ....config.redact import without_secrets
 from ....domain.hba_fields import fields
 from ....domain.values import lookup, patched
 from .. import printing
+from ..description import secret_names
 from ..description.keys import FILE
 from ..description.reading import Description
 from ..plan import Member, Plan, is_ip
@@ -17,7 +18,9 @@ from ..plan import Member, Plan, is_ip
 MOVE_HEADER = "# Carried over from the source by patronictl setup. After an edit, run: patronictl setup apply\n"
 
 
-def revised_settings(description: Description, stored: Plan, plan: Plan, *, lost: bool) -> str | None:
+def revised_settings(
+    description: Description, secrets: Mapping[str, str], stored: Plan, plan: Plan, *, lost: bool
+) -> str | None:
     """Return the settings without such rules as YAML, or None to keep them, and print the rules.
 
     They are changed only if `create --follow` has written them, and only for a `lost` machine, because any other may
@@ -25,7 +28,9 @@ def revised_settings(description: Description, stored: Plan, plan: Plan, *, lost
     data = description.local.data
     rules = lookup(data, "postgresql.pg_hba")
     gone = _addresses(stored, stored.members) - _addresses(plan, plan.machines)
-    stale = [rule for rule in rules if _admits_only(str(rule), gone)] if isinstance(rules, list) else []
+    if not isinstance(rules, list):
+        return None
+    stale = [rule for rule in rules if _admits_only(str(secret_names.partly_resolved(rule, secrets)), gone)]
     if not stale:
         return None
     listed = "".join(f"\n  - {without_secrets(rule)}" for rule in stale)

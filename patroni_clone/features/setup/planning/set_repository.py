@@ -21,7 +21,8 @@ def set_repository(directory: Path, options: Mapping[str, Any], *, force: bool, 
     plan = replace(stored, repository=repository.from_options(options, stored.repository) or stored.repository)
     secrets = repository.read_secrets(options)
     replaces = check_same_repository(directory, stored, plan, secrets, force=force)
-    if not write_directory(directory, stored, plan, supplied=Supplied(repository_secrets=secrets), dry_run=dry_run):
+    supplied = Supplied(repository_secrets=secrets, replaces_repository=replaces)
+    if not write_directory(directory, stored, plan, supplied=supplied, dry_run=dry_run):
         return
     show_next_steps(plan)
     if stored.repository is None:
@@ -39,8 +40,14 @@ def check_same_repository(
     old, new = stored.repository, plan.repository
     if old is None or new is None:
         return False
-    passphrase = contents.require(directory).secret(stored.secret_name("backup-passphrase"))
-    same_passphrase = passphrase in (None, secrets.get("backup-passphrase", passphrase))
+    present = contents.require(directory).secret(stored.secret_name("backup-passphrase"))
+    given = secrets.get("backup-passphrase")
+    if given is None:
+        same_passphrase = True
+    elif present is None:  # A copy from git cannot compare the two. Without `force`, `apply` refuses another one.
+        same_passphrase = not force
+    else:
+        same_passphrase = given.strip() == present.strip()
     if (old.location, old.host, old.encrypted) == (new.location, new.host, new.encrypted) and same_passphrase:
         return False
     if not force:

@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-import yaml
 from msgspec.structs import replace
 
 from patroni_clone.demo.members import wait_until
@@ -19,7 +18,18 @@ from patroni_clone.features.setup.installing import requirements
 from patroni_clone.features.setup.plan import SetupError
 from patroni_clone.features.setup.settings import validation
 from patroni_clone.postgresql.server.connection import run_once
-from testbed.clusters.setup_directory import CREATE, DIRECTORY, USER, files, generated, install_files, read, run
+from testbed.clusters.setup_directory import (
+    CREATE,
+    DESCRIPTION,
+    DIRECTORY,
+    USER,
+    described,
+    files,
+    generated,
+    install_files,
+    read,
+    run,
+)
 from testbed.machine.ports import free_ports
 from testbed.postgresql import postgres
 
@@ -99,7 +109,7 @@ def test_settings_are_carried_over_and_the_rest_is_named(source: Source, monkeyp
     monkeypatch.setenv("PGTZ", "Europe/Paris")
     output = source.create("--pooler")
     plan = read("db1").plan
-    settings = yaml.safe_load(validation.read(DIRECTORY, plan))["postgresql"]
+    settings = described()["local"]["postgresql"]
     carried = settings["parameters_default"]
     assert carried.items() >= {"timezone": "Asia/Tokyo", "random_page_cost": "1.5", "app.key": "k3y"}.items()
     assert not carried.keys() & {"archive_command", "fsync", "shared_buffers", "port", "unix_socket_directories"}
@@ -113,7 +123,7 @@ def test_settings_are_carried_over_and_the_rest_is_named(source: Source, monkeyp
     assert shared.items() >= {"max_connections": "150", "wal_level": "logical"}.items()
     for text in ("again: cdc", "postgres.public.cache", "slot old", "can fill the source's disk", "MD5 password"):
         assert text in output
-    assert "k3y" not in output + (DIRECTORY / "plan.json").read_text()
+    assert "k3y" not in output + repr(plan)
 
 
 def test_the_values_that_are_not_carried_over_are_shown_unless_they_may_be_secret(source: Source) -> None:
@@ -124,8 +134,8 @@ def test_the_values_that_are_not_carried_over_are_shown_unless_they_may_be_secre
     assert [each for each in tuned if each not in output] == []
     assert "j0ker" not in output
 
-    path, section = DIRECTORY / "settings.yml", "  parameters_default:\n"
-    path.write_text(path.read_text().replace(section, f"{section}    work_mem: 96MB\n"))
+    path, section = DESCRIPTION, "    parameters_default:\n"
+    path.write_text(path.read_text().replace(section, f"{section}      work_mem: 96MB\n"))
     run("renew")
     assert "work_mem: 96MB" in install_files().layout.config_file.read_text()
 

@@ -6,7 +6,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import yaml
 from msgspec.structs import replace
 
 from patroni_clone.features.setup.configuration import Layout
@@ -16,7 +15,7 @@ from patroni_clone.features.setup.installing.services.daemon import Daemon
 from patroni_clone.features.setup.plan import SetupError
 from patroni_clone.features.setup.record import Record
 from patroni_clone.postgresql.server.connection import run_once
-from testbed.clusters.setup_directory import CREATE, DIRECTORY, USER, read, run, write_files
+from testbed.clusters.setup_directory import CREATE, DIRECTORY, USER, describe, read, run, write_files
 from testbed.machine.ports import free_ports
 from testbed.postgresql import postgres
 
@@ -32,7 +31,7 @@ def directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 def job(before: Record | None = None, *, force: bool = False, programs: Path = PROGRAMS, **postgresql: Any) -> Job:
     """Return the installation of these settings in a cluster that is down, and whose superuser is not the OS user."""
-    (DIRECTORY / "settings.yml").write_text(yaml.safe_dump({"postgresql": postgresql}))
+    describe(local={"postgresql": postgresql})
     run("continue")
     bundle = read("db1")
     members = tuple(replace(member, host="127.0.0.1", ip="127.0.0.1") for member in bundle.plan.members)

@@ -14,8 +14,9 @@ from patroni_clone.features.setup.apply.messages import REPORT_PREFIX, Report, R
 from patroni_clone.features.setup.plan import Follow, OtherSite, Plan
 from patroni_clone.features.setup.planning.directory import write_directory
 from patroni_clone.features.setup.printing import NextStep
-from testbed.clusters.setup_directory import ADDED, CREATE, DIRECTORY, V4, files, read, run
+from testbed.clusters.setup_directory import ADDED, CREATE, DIRECTORY, V4, describe, files, read, run
 from tests.support.patronictl import COMMAND
+from tests.support.setup_machines import HOLDS_NOTHING
 
 DB1, DB2, DB3 = V4
 PLAN = Plan("batman", V4)
@@ -97,12 +98,14 @@ def test_a_departing_leader_prefers_the_oldest_suitable_member(db2: dict, db4: d
 
 @pytest.fixture
 def ssh(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """Create a setup directory, and return the only program on the PATH."""
+    """Create a setup directory, and return the script with which ssh answers all steps but `read` and `hold`."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("PATH", str(tmp_path))
     run(*CREATE)
-    (tmp_path / "ssh").touch(0o755)
-    return tmp_path / "ssh"
+    for name in ("ssh", "answers"):
+        (tmp_path / name).touch(0o755)
+    (tmp_path / "ssh").write_text(f'#!/bin/sh\n{HOLDS_NOTHING}\nexec {tmp_path}/answers "$@"')
+    return tmp_path / "answers"
 
 
 @pytest.mark.parametrize(
@@ -120,7 +123,7 @@ def ssh(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     ],
 )
 def test_a_failed_login_names_each_machine_and_the_remedy(ssh: Path, printed: str, code: int, remedy: str) -> None:
-    ssh.write_text(f"#!/bin/sh\necho '{printed}' >&2; exit {code}")
+    ssh.with_name("ssh").write_text(f"#!/bin/sh\necho '{printed}' >&2; exit {code}")
     output = run("apply", "--sudo", "--ssh-user", "admin", code=1).output.partition("No machine was changed")[2]
     assert remedy in output
     assert all(f"db{n} (192.0.2.1{n}): " in output for n in (1, 2, 3))
@@ -148,12 +151,18 @@ def test_a_bundle_travels_only_on_standard_input(ssh: Path) -> None:
 
 
 def test_a_deleted_bundle_is_written_again_except_in_a_dry_run(ssh: Path) -> None:
+    answer(ssh, STANDBY)
     before = files()
-    ssh.unlink()
     (DIRECTORY / "db2.bundle").unlink()
-    assert "are incomplete" in run("apply", "--dry-run", code=1).output
-    assert "ssh cannot be run" in run("apply", code=1).output
+    run("apply", "--dry-run")
+    assert "db2.bundle" not in files()
+    run("apply")
     assert files() == before
+
+
+def test_a_missing_ssh_is_named(ssh: Path) -> None:
+    ssh.with_name("ssh").unlink()
+    assert "ssh cannot be run" in run("apply", code=1).output
 
 
 @pytest.mark.usefixtures("ssh")
@@ -187,8 +196,6 @@ def test_a_machine_learns_the_directory_for_its_advice(ssh: Path, name: str) -> 
     run("apply", "--directory", name)
     request = json.loads(Path("input").read_text())
     assert request["setup_directory"] == ("" if name == "patroni-setup" else os.path.abspath(name))
-    answer(ssh, Report(error="Run: patronictl setup renew"))  # This is how release 2.0.0 advises.
-    assert ("needs --directory" in run("apply", "--directory", name, code=1).output) == (name != "patroni-setup")
     del request["setup_directory"]  # Release 2.0.0 does not send it, but sends another field.
     assert msgspec.convert({**request, "lists_steps": True}, Request).setup_directory == "SETUP_DIRECTORY"
 
@@ -260,14 +267,14 @@ def test_new_cluster_is_refused_while_a_replaced_machine_is_reachable(ssh: Path,
 def test_edited_settings_are_sent_and_only_a_dry_run_keeps_the_bundles(ssh: Path) -> None:
     answer(ssh, STANDBY)
     ssh.write_text(f"{ssh.read_text()}; /bin/cat >input")
-    (DIRECTORY / "settings.yml").write_text("tags: {a: 1}")
+    describe(local={"tags": {"a": 1}})
     before = files()
     run("apply", "--dry-run")
-    assert json.loads(Path("input").read_text())["bundle"]["secrets"]["settings"] == "tags: {a: 1}"
+    assert json.loads(Path("input").read_text())["bundle"]["secrets"]["settings"] == "tags:\n  a: 1\n"
     assert files() == before
     for _ in range(2):
         run("apply")
-        assert (read("db1").secrets["settings"], read("db1").plan.serial) == ("tags: {a: 1}", 2)
+        assert (read("db1").secrets["settings"], read("db1").plan.serial) == ("tags:\n  a: 1\n", 2)
 
 
 def test_a_login_that_has_worked_is_remembered_until_another_is_given(ssh: Path) -> None:
@@ -344,7 +351,7 @@ def test_json_reports_no_change_and_a_failure(ssh: Path) -> None:
 
 def test_a_directory_of_an_earlier_release_is_told_that_members_bypass_its_rules(ssh: Path) -> None:
     answer(ssh, replace(STANDBY, pending=False))
-    (DIRECTORY / "settings.yml").write_text("postgresql: {pg_hba: [host all bob all reject]}")
+    describe(local={"postgresql": {"pg_hba": ["host all bob all reject"]}})
     assert "enforce-hba" not in run("apply").output
     plan = read("db1").plan
     write_directory(DIRECTORY, plan, replace(plan, own_rules_first=False))
@@ -354,8 +361,7 @@ def test_a_directory_of_an_earlier_release_is_told_that_members_bypass_its_rules
 def test_apply_warns_once_of_a_rule_that_locks_the_pooler_out(ssh: Path) -> None:
     answer(ssh, STANDBY)
     run("set-pooler")
-    rules = "host all all 10.1.0.0/16 md5, hostssl all all all cert"
-    (DIRECTORY / "settings.yml").write_text(f"postgresql: {{pg_hba: [{rules}]}}")
+    describe(local={"postgresql": {"pg_hba": ["host all all 10.1.0.0/16 md5", "hostssl all all all cert"]}})
     [warning] = json.loads(run("apply", "--dry-run", "-f", "json").stdout)["warnings"]
     assert "hostssl all all all cert" in warning
     assert run("apply").output.count(warning) == 1

@@ -80,9 +80,12 @@ def test_a_copy_of_the_directory_from_before_a_recovery_is_refused(tmp_path: Pat
     record, outdated = installed(tmp_path, replace(PLAN, recoveries=1, serial=2)), replace(PLAN, serial=3)
     with pytest.raises(SetupError, match="from before the last recovery"):
         check_machine(tmp_path, outdated)
-    (tmp_path / "plan.json").write_text(encode(outdated))
+    directory = tmp_path / "patroni-setup"
+    run(*CREATE, "--directory", str(directory))
+    for network in ("10.1.0.0/16", "10.2.0.0/16"):
+        run("add-clients", network, "--directory", str(directory))
     with pytest.raises(SetupError, match="is not the current setup directory"):
-        recovery._read_current_plan(tmp_path, record)
+        recovery._current_contents(directory, record)
 
 
 def test_an_interrupted_recovery_does_not_go_on_while_a_lost_machine_is_back(tmp_path: Path) -> None:

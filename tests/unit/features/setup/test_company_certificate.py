@@ -1,4 +1,4 @@
-"""settings.yml may give PostgreSQL and the pooler a company's certificate."""
+"""The key local may give PostgreSQL and the pooler a company's certificate."""
 
 import os
 from collections.abc import Callable
@@ -15,10 +15,10 @@ from patroni_clone.features.setup.installing import settings as member
 from patroni_clone.features.setup.installing.job import Job
 from patroni_clone.features.setup.installing.services.daemon import Daemon
 from patroni_clone.features.setup.plan import OtherSite, SetupError
+from patroni_clone.features.setup.planning import own_certificate
 from patroni_clone.features.setup.pooler import files as pooler
 from patroni_clone.features.setup.record import Record
-from patroni_clone.features.setup.settings import validation
-from testbed.clusters.setup_directory import DIRECTORY, LAYOUT, USER, read, run, write_files
+from testbed.clusters.setup_directory import DIRECTORY, LAYOUT, MEMBERS, USER, describe, read, run, write_files
 from tests.support.company_pki import CompanyCa, settings
 
 COMPANY, PKI = CompanyCa(), Path("pki")
@@ -37,7 +37,7 @@ def _address(host: str) -> str:
 
 
 def share(content: Any, code: int = 0) -> str:
-    (DIRECTORY / "settings.yml").write_text(yaml.safe_dump(content))
+    describe(local=content)
     return run("continue", code=code).output
 
 
@@ -118,13 +118,13 @@ def test_with_a_second_site_a_previous_ca_stays_trusted() -> None:
 def test_a_certificate_that_the_other_site_cannot_verify_is_refused(server: Path, client: Path) -> None:
     site = OtherSite(cluster="west", directory="../west", members=(), port=5432, ca="")
     plan, content = replace(read("db1").plan, other_site=site), settings("/pki")
-    Path("west").mkdir()
-    (server / "settings.yml").write_text(yaml.safe_dump(content))
-    with pytest.raises(SetupError, match=f"{client}/settings.yml has no sslrootcert"):
-        validation.check_other_site(DIRECTORY, plan)
+    run("create", "--other-machine", "west", *MEMBERS, "--directory", "west")
+    describe(server, local=content)
+    with pytest.raises(SetupError, match=f"{client}/cluster.yml has no sslrootcert"):
+        own_certificate.check_other_site(DIRECTORY, plan)
     del content["postgresql"]["parameters"]
-    (client / "settings.yml").write_text(yaml.safe_dump(content))
-    validation.check_other_site(DIRECTORY, plan)
+    describe(client, local=content)
+    own_certificate.check_other_site(DIRECTORY, plan)
 
 
 def use_another_key() -> None:

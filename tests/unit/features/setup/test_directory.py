@@ -8,6 +8,7 @@ import re
 import stat
 import subprocess
 import sys
+from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -33,11 +34,11 @@ def _in_an_empty_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
 def test_secrets_are_private_random_and_not_printed() -> None:
     output = run(*CREATE).output
     assert stat.S_IMODE(DIRECTORY.stat().st_mode) == 0o700
-    for name in (*secrets(), "db1.bundle"):
+    for name in (*secrets(), "secrets/state.json", "db1.bundle"):
         assert stat.S_IMODE((DIRECTORY / name).stat().st_mode) == 0o600
     passwords = {password.strip() for password in read("db1").secrets.values()}
     assert len(passwords) == 5
-    assert not any(password in output + repr(read("db1")) + files()["plan.json"].decode() for password in passwords)
+    assert not any(password in output + repr(read("db1")) + files()["cluster.yml"].decode() for password in passwords)
     assert "A bundle contains passwords" in output
     assert output.splitlines()[-1].strip().startswith("psql 'host=192.0.2.11,192.0.2.12,192.0.2.13 port=5432 ")
 
@@ -207,17 +208,27 @@ def test_a_renewal_extends_a_ca_that_would_expire(monkeypatch: pytest.MonkeyPatc
     assert certificates.ca_identity(old.ca) == certificates.ca_identity(new.ca)
 
 
-@pytest.mark.parametrize("name", ["ca.key", "secrets/raft", "members/db2.key"])
-def test_a_lost_secret_is_not_replaced(name: str) -> None:
+def test_a_lost_key_of_the_ca_is_not_replaced() -> None:
     run(*CREATE)
-    (DIRECTORY / name).unlink()
+    (DIRECTORY / "ca.key").unlink()
     before = files()
-    for command in (CREATE, ("renew",), ("add-member", "db4=192.0.2.14")):
-        assert f"{name} is missing" in run(*command, code=1).output
+    for command in (("renew",), ("add-member", "db4=192.0.2.14")):
+        assert "ca.key is missing" in run(*command, code=1).output
+    run(*CREATE)  # It issues no certificate.
     assert files() == before
 
 
-@pytest.mark.parametrize("name", ["ca.key", "ca.pem", "plan.json", "members/db2.key"])
+@pytest.mark.parametrize("name", ["secrets/raft", "members/db2.key"])
+@pytest.mark.parametrize("damage", [Path.unlink, lambda path: path.write_text("x")], ids=["lost", "damaged"])
+def test_a_password_or_a_members_key_is_restored_and_not_replaced(name: str, damage: Callable[[Path], None]) -> None:
+    run(*CREATE)
+    before = files()
+    damage(DIRECTORY / name)
+    run(*CREATE)
+    assert files() == before
+
+
+@pytest.mark.parametrize("name", ["ca.key", "ca.pem", "secrets/state.json"])
 def test_a_damaged_file_is_named(name: str) -> None:
     run(*CREATE)
     (DIRECTORY / name).write_text("x")
@@ -294,7 +305,7 @@ def test_a_foreign_directory_with_a_ca_key_is_not_adopted(others: tuple[str, ...
     assert files() == before
 
 
-@pytest.mark.parametrize("name", ["ca.key", "ca.pem", "db2.key", "plan.json", "db2.bundle"])
+@pytest.mark.parametrize("name", ["ca.key", "ca.pem", "state.json", "cluster.yml", "db2.key", "db2.bundle"])
 def test_an_interrupted_create_can_be_repeated(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     rename = os.replace
 
@@ -355,7 +366,7 @@ def test_a_terminal_is_asked_until_the_answers_are_usable() -> None:
         terminal.sendline(answer)
     terminal.expect(pexpect.EOF)
     assert terminal.wait() == 0, terminal.before
-    plan = json.loads(files()["plan.json"])
+    plan = json.loads(files()["db1.bundle"])["plan"]
     assert (plan["etcd_urls"], plan["failover_time"]) == (["https://192.0.2.5:2379"], 5)
     assert plan["replication"] == "quorum"
     assert (plan["clients"], read("db2").secrets["etcd"]) == (["192.0.2.0/24", "2001:db8::/32"], "robin\n")

@@ -1,6 +1,5 @@
 """The servers of a new etcd reach each other without DNS. Nothing connects to these addresses."""
 
-import json
 from pathlib import Path
 
 import pytest
@@ -8,7 +7,7 @@ import yaml
 
 from patroni_clone.features.setup import configuration, plan
 from patroni_clone.features.setup.installing.etcd_servers import EtcdServers, _names_from_dns
-from testbed.clusters.setup_directory import DIRECTORY, LAYOUT, read, run
+from testbed.clusters.setup_directory import LAYOUT, read, run, write_former_format
 
 CREATE = ("create", "--other-machine", "batman", *(f"db{n}=db{n}.test" for n in (1, 2, 3)))
 
@@ -38,9 +37,7 @@ def test_the_peer_urls_of_a_new_etcd_have_ip_addresses(dcs: str) -> None:
 
 def test_the_etcd_of_an_earlier_release_keeps_its_names() -> None:
     run(*CREATE, "--dcs", "new-etcd")
-    stored = json.loads((DIRECTORY / "plan.json").read_text())
-    del stored["etcd_peers_by_ip"]
-    (DIRECTORY / "plan.json").write_text(json.dumps(stored))
+    write_former_format(without="etcd_peers_by_ip")
     for command in ((*CREATE, "--dcs", "new-etcd"), ("renew",), ("move-to-etcd",)):
         run(*command)
         assert peers() == [f"db{n}=https://db{n}.test:2380" for n in (1, 2, 3)]

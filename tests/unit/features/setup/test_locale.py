@@ -1,6 +1,5 @@
 """A new cluster has one locale, which every member needs."""
 
-import json
 import locale
 import os
 import shutil
@@ -20,8 +19,19 @@ from patroni_clone.features.setup.plan import Member, Plan, Ports, SetupError
 from patroni_clone.features.setup.planning import creation, sites
 from patroni_clone.features.setup.sites import link
 from patroni_clone.system import programs
-from testbed.clusters.setup_directory import CREATE, DIRECTORY, USER, V4, files, generated, read, run
+from testbed.clusters.setup_directory import (
+    CREATE,
+    DIRECTORY,
+    USER,
+    V4,
+    files,
+    generated,
+    read,
+    run,
+    write_former_format,
+)
 from testbed.machine.ports import free_ports
+from tests.support.setup_machines import HOLDS_NOTHING
 
 INSTALLED, ABSENT = "xx_XX.utf8", "yy_YY.UTF-8"
 HERE = Member("db1", "127.0.0.1", "127.0.0.1")
@@ -131,7 +141,7 @@ def answer_as_empty_machines(*, others_have_it: bool) -> None:
 
     asked = report("C.UTF-8", "" if others_have_it else "The locale is missing")
     cases = f"*192.0.2.11\\ patronictl*) {report(ABSENT)};; *{ABSENT}*) {asked};; *) {report('C.UTF-8')};;"
-    write_program("ssh", f'case "$* $(/bin/cat)" in {cases} esac')
+    write_program("ssh", f'{HOLDS_NOTHING}\ncase "$* $(/bin/cat)" in {cases} esac')
 
 
 def test_apply_records_the_first_members_locale_when_all_members_have_it() -> None:
@@ -148,9 +158,7 @@ def test_apply_records_the_first_members_locale_when_all_members_have_it() -> No
 
 def test_a_directory_of_an_earlier_release_gets_no_locale() -> None:
     run(*CREATE)
-    plan = json.loads((DIRECTORY / "plan.json").read_text())
-    del plan["locale"]
-    (DIRECTORY / "plan.json").write_text(json.dumps(plan))
+    write_former_format(without="locale")
     run(*CREATE)
     answer_as_empty_machines(others_have_it=True)
     run("apply")

@@ -6,12 +6,19 @@ import pytest
 
 from patroni_clone.features.setup.installing.job import Job
 from patroni_clone.features.setup.installing.services import losses
-from testbed.clusters.setup_directory import CREATE, DIRECTORY, USER, install_files, read, run
+from testbed.clusters.setup_directory import CREATE, DESCRIPTION, USER, install_files, read, run
 
-FILES = {
-    "settings.yml": "postgresql:\n  keep_data_directories:\n    count: 3\n    days: 90\n",
-    "pgbackrest.conf": "[global]\nrepo2-path=/far\nrepo2-retention-full-type=time\nrepo2-retention-full=30\n",
-}
+KEYS = """\
+local:
+  postgresql:
+    keep_data_directories:
+      count: 3
+      days: 90
+pgbackrest:
+  repo2-path: /far
+  repo2-retention-full-type: time
+  repo2-retention-full: 30
+"""
 
 
 @pytest.fixture
@@ -19,8 +26,7 @@ def job(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Job:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("PGBACKREST_CONFIG_PATH", str(tmp_path / "pgbackrest"))
     run(*CREATE, "--repository", "/backup")
-    for name, text in FILES.items():
-        (DIRECTORY / name).write_text(text)
+    DESCRIPTION.write_text(DESCRIPTION.read_text() + KEYS)
     run("continue")
     record = install_files()
     return Job(read("db1"), record, record, USER)
@@ -34,18 +40,18 @@ def named(installed: Job) -> str:
 @pytest.mark.parametrize(
     ("old", "new", "effect"),
     [
-        ("    days: 90\n", "", "their age in days is 14"),
+        ("      days: 90\n", "", "their age in days is 14"),
         ("days: 90", "days: 900", ""),
-        ("full=30", "full=3", "repo2-retention-full changes from 30 to 3"),
-        ("repo2-retention-full-type=time\n", "", "changes from time to count"),
-        ("full=30", "full=30\nrepo2-retention-archive=1", "from unlimited to 1"),
-        ("repo2-retention-full=30\n", "", ""),
-        ("full=30", "full=31\nrepo3-path=/new\nrepo3-retention-full=1", ""),
+        ("full: 30", "full: 3", "repo2-retention-full changes from 30 to 3"),
+        ("  repo2-retention-full-type: time\n", "", "changes from time to count"),
+        ("full: 30", "full: 30\n  repo2-retention-archive: 1", "from unlimited to 1"),
+        ("  repo2-retention-full: 30\n", "", ""),
+        ("full: 30", "full: 31\n  repo3-path: /new\n  repo3-retention-full: 1", ""),
     ],
 )
 def test_an_edit_is_named_if_it_deletes_more(job: Job, old: str, new: str, effect: str) -> None:
-    for name, text in FILES.items():
-        (DIRECTORY / name).write_text(text.replace(old, new))
+    assert old in KEYS
+    DESCRIPTION.write_text(DESCRIPTION.read_text().replace(old, new))
     run("continue")
     assert effect in named(job) if effect else not named(job)
 

@@ -80,7 +80,7 @@ def test_only_the_named_passwords_change() -> None:
     assert [name for name, content in secrets().items() if content != before[name]] == ["secrets/replication"]
 
 
-@pytest.mark.parametrize("name", ["raft-old", "plan.json", "rewind", "raft", "pgpass", "db2.bundle"])
+@pytest.mark.parametrize("name", ["cluster.yml", "state.json", "raft-old", "rewind", "raft", "pgpass", "db2.bundle"])
 def test_an_interrupted_change_of_the_passwords_can_be_repeated(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     run(*CREATE)
     old, rename = read("db1").secrets, os.replace

@@ -1,6 +1,5 @@
 """The operator's rules of pg_hba also decide for connections from the members."""
 
-import json
 from pathlib import Path
 
 import pytest
@@ -10,7 +9,18 @@ from msgspec.structs import replace
 from patroni_clone.features.setup.installing import checks
 from patroni_clone.features.setup.plan import OtherSite, Plan, Pooler, Roles, SetupError
 from patroni_clone.features.setup.settings import merging, own_rules
-from testbed.clusters.setup_directory import ADDED, CREATE, DIRECTORY, V4, generated, install_files, read, run
+from testbed.clusters.setup_directory import (
+    ADDED,
+    CREATE,
+    DIRECTORY,
+    V4,
+    describe,
+    generated,
+    install_files,
+    read,
+    run,
+    write_former_format,
+)
 
 LDAP = "hostssl all +staff 192.0.2.0/24 ldap ldapserver=ldap.test ldapprefix=uid="
 SHOP, EVERYBODY = "hostssl shop shop 10.1.0.0/16 scram-sha-256", "hostssl all all 10.2.0.0/16 scram-sha-256"
@@ -107,9 +117,7 @@ def test_only_a_rule_that_is_bypassed_needs_a_warning(rule: str, first: bool, ex
 def test_a_release_that_would_misread_the_settings_refuses_the_bundle(
     section: dict[str, object], first: bool, expected: int
 ) -> None:
-    plan = json.loads((DIRECTORY / "plan.json").read_text())
-    (DIRECTORY / "plan.json").write_text(json.dumps({**plan, "own_rules_first": first}))
-    (DIRECTORY / "settings.yml").write_text(yaml.safe_dump({"postgresql": section}))
+    describe(enforce_hba=first, local={"postgresql": section})
     run("continue")
     assert read("db1").format == expected
 
@@ -169,9 +177,8 @@ def test_the_rules_for_the_pooler_admit_only_what_the_operators_rules_admit(
 
 
 def as_written_by_1_6() -> None:
-    plan = json.loads((DIRECTORY / "plan.json").read_text())
-    del plan["own_rules_first"]
-    (DIRECTORY / "plan.json").write_text(json.dumps(plan))
+    run("continue")
+    write_former_format(without="own_rules_first")
     run("renew")
 
 
@@ -201,7 +208,7 @@ def test_a_member_does_not_return_to_the_former_order_unless_forced() -> None:
 
 @pytest.mark.usefixtures("directory")
 def test_a_member_with_a_rule_of_its_own_admits_the_pooler_only_while_there_is_one() -> None:
-    (DIRECTORY / "settings.yml").write_text(yaml.safe_dump({"postgresql": {"pg_hba": [EVERYBODY, REJECT]}}))
+    describe(local={"postgresql": {"pg_hba": [EVERYBODY, REJECT]}})
     run("continue")
     record = install_files()
     CONFIG.write_text(CONFIG.read_text().replace(f"- {EVERYBODY}\n", f"- {EVERYBODY}\n  - {SHOP}\n"))
@@ -225,7 +232,7 @@ def test_a_member_with_a_rule_of_its_own_admits_the_pooler_only_while_there_is_o
     ],
 )
 def test_setup_names_the_rule_that_locks_the_pooler_out(own: list[str], refusal: int, remedy: str) -> None:
-    (DIRECTORY / "settings.yml").write_text(yaml.safe_dump({"postgresql": {"pg_hba": own}}))
+    describe(local={"postgresql": {"pg_hba": own}})
     assert "pooled connections" not in run("continue").output
     outputs = [run("set-pooler").output, run(*CREATE).output]
     as_written_by_1_6()
@@ -265,7 +272,7 @@ def test_a_client_network_gets_a_warning_until_it_has_a_password_rule(own: list[
 @pytest.mark.parametrize(("network", "warned"), [("192.0.2.0/24", True), ("samenet", True), ("10.2.0.0/16", False)])
 def test_enforcing_the_rules_warns_of_one_that_trusts_the_members_machines(network: str, warned: bool) -> None:
     rule = f"host all all {network} trust"
-    (DIRECTORY / "settings.yml").write_text(yaml.safe_dump({"postgresql": {"pg_hba": [rule]}}))
+    describe(local={"postgresql": {"pg_hba": [rule]}})
     as_written_by_1_6()
     for options in (["--dry-run"], []):
         assert (f'"{rule}" will then admit' in " ".join(run("enforce-hba", *options).output.split())) == warned

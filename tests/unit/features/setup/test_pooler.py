@@ -41,7 +41,7 @@ def test_a_new_pooler_uses_session_mode(commands: list[tuple[str, ...]]) -> None
 
 def test_the_pool_mode_changes_only_when_the_option_names_another() -> None:
     run(*CREATE, "--pooler", "--pool-mode", "transaction")
-    assert json.loads(files()["plan.json"])["pooler"] == {"port": 6432, "pool_size": 20}  # as release 1.8.1 writes it
+    assert json.loads(files()["db1.bundle"])["plan"]["pooler"] == {"port": 6432, "pool_size": 20}  # as in 1.8.1
     repetitions = [(*CREATE, "--pooler"), (*CREATE, "--pooler", "--force"), (*CREATE, "--force")]
     for command in (*repetitions, ("renew",), ("set-pooler",), ("set-pooler", "--pool-size", "7")):
         run(*command)
@@ -61,9 +61,9 @@ def test_the_pool_mode_needs_a_pooler() -> None:
 def test_earlier_releases_cannot_mistake_session_mode_for_transaction_mode(size: tuple[str, ...]) -> None:
     released = msgspec.defstruct("Pooler", [("port", int, 6432), ("pool_size", int, 20)])
     run(*CREATE, "--pooler", *size)
-    for plan in (json.loads(files()["plan.json"]), json.loads(files()["db1.bundle"])["plan"]):
-        with pytest.raises(msgspec.ValidationError):
-            msgspec.convert(plan["pooler"], released)
+    assert "plan.json" not in files()
+    with pytest.raises(msgspec.ValidationError):
+        msgspec.convert(json.loads(files()["db1.bundle"])["plan"]["pooler"], released)
 
 
 def test_only_a_private_file_has_the_password() -> None:

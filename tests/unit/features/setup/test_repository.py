@@ -11,11 +11,20 @@ import pytest
 import yaml
 
 from patroni_clone.features.setup import printing
-from patroni_clone.features.setup.apply import command as apply_command
 from patroni_clone.features.setup.installing import pgbackrest_file
 from patroni_clone.features.setup.plan import SetupError
 from testbed.clusters.released import released_tree, releases_since
-from testbed.clusters.setup_directory import CREATE, DIRECTORY, USER, files, install_files, read, run
+from testbed.clusters.setup_directory import (
+    CREATE,
+    DIRECTORY,
+    USER,
+    describe,
+    described,
+    files,
+    install_files,
+    read,
+    run,
+)
 from testbed.machine.programs import needed
 
 KEY_ID, SECRET, PASSPHRASE = "the-key-id", "the/secret+key", "a long #passphrase=1"
@@ -70,7 +79,7 @@ def test_the_secrets_are_only_in_private_files() -> None:
         holders = [path for path in written if secret in path.read_text()]
         assert Path("pgbackrest/conf.d/batman.conf") in holders
         assert {stat.S_IMODE(path.stat().st_mode) for path in holders} == {0o600}
-        assert not {"patroni.yml", "plan.json", "setup.json"} & {path.name for path in holders}
+        assert not {"patroni.yml", "cluster.yml", "setup.json"} & {path.name for path in holders}
         assert secret not in output + repr(read("db1"))
     assert pgbackrest_option("repo-s3-bucket") == "bucket"
     assert pgbackrest_option("repo-storage-port") == "9000"
@@ -106,7 +115,7 @@ def test_another_repository_or_passphrase_needs_force_and_no_passphrase_is_lost(
     assert files() == before
     run("set-repository", "/elsewhere", "--passphrase-file", "passphrase", "--force")
     assert read("db1").secrets["backup-passphrase"] == "another one\n"
-    assert files()["secrets/backup-passphrase.before-2"].decode().strip() == PASSPHRASE
+    assert files()["secrets/backup-passphrase"].decode().strip() == PASSPHRASE
 
 
 @pytest.mark.parametrize(
@@ -248,7 +257,8 @@ def test_the_operators_options_reach_present_and_later_members_as_a_secret(tmp_p
     run(*CREATE, "--repository", "/backup", "--witness", "w=192.0.2.20")
     before, path = install_files(), pgbackrest_file.location("batman")
     write_options(tmp_path, "compress-type=lz4\n[global:archive-push]\nprocess-max=5\n")
-    bundles = {member.name: each for member, each in apply_command._read_bundles(DIRECTORY, repair=True).items()}
+    run("continue")
+    bundles = {name: read(name) for name in ("db1", "db2", "db3", "w")}
     assert [name for name, each in bundles.items() if "pgbackrest" in each.secrets] == ["db1", "db2", "db3"]
     assert bundles["db1"].plan.serial == before.plan.serial + 1
     before = install_files(before=before)
@@ -259,12 +269,14 @@ def test_the_operators_options_reach_present_and_later_members_as_a_secret(tmp_p
     installed = [each for top in ("etc", "pgbackrest") for each in Path(top).rglob("*") if each.is_file()]
     assert {stat.S_IMODE(each.stat().st_mode) for each in installed if PASSPHRASE in each.read_text()} == {0o600}
 
-    (DIRECTORY / "pgbackrest.conf").unlink()
-    apply_command._read_bundles(DIRECTORY, repair=True)
+    describe(pgbackrest=None)
+    assert "The cluster has the repository repo2" in run("continue", code=1).output
+    describe(pgbackrest={"repo2": "removed"})
+    run("continue")
     install_files(before=before)
     assert "repo2" not in path.read_text()
     assert pgbackrest_option("compress-type") == "zst"
-    [kept] = DIRECTORY.glob("secrets/pgbackrest*")
+    [kept] = DIRECTORY.glob("secrets/*cipher-pass")
     assert PASSPHRASE in kept.read_text()
 
 
@@ -302,7 +314,8 @@ def test_options_that_would_stop_archiving_or_be_ignored_are_refused(tmp_path: P
     write_options(second)
     run("renew")
     pgbackrest_file.check(read("db1"), None, USER)
-    write_options(second, more)
+    name, value = more.split("=")
+    describe(pgbackrest=described()["pgbackrest"] | {name: value})
     run("renew")
     with pytest.raises(SetupError, match=message):
         pgbackrest_file.check(read("db1"), None, USER)

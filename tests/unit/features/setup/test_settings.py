@@ -1,9 +1,11 @@
 """The operator's settings reach every member, and the edits on a member survive them."""
 
 import os
+import re
 import shutil
 import subprocess
 import sys
+import textwrap
 from pathlib import Path
 from typing import Any
 
@@ -12,10 +14,19 @@ import yaml
 
 from patroni_clone.features.setup import revisions
 from patroni_clone.features.setup.installing import settings as member
-from patroni_clone.features.setup.planning.directory import Supplied, write_directory
 from patroni_clone.features.setup.record import Record, read_record
 from testbed.clusters.released import released_tree, releases_since
-from testbed.clusters.setup_directory import CREATE, DIRECTORY, files, install_files, read, run
+from testbed.clusters.setup_directory import (
+    CREATE,
+    DESCRIPTION,
+    DIRECTORY,
+    STATE,
+    describe,
+    files,
+    install_files,
+    read,
+    run,
+)
 
 SETTINGS, CONFIG = DIRECTORY / "settings.yml", Path("etc/patroni.yml")
 SHOP, REJECT = "hostssl shop shop 10.9.0.0/16 scram-sha-256", "host all all all reject"
@@ -30,7 +41,7 @@ def directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def install(before: Record | None = None, **settings: Any) -> Record:
-    SETTINGS.write_text(yaml.safe_dump(settings))
+    describe(local=settings)
     run("continue")
     return install_files(before=before)
 
@@ -58,7 +69,7 @@ def warnings(record: Record) -> str:
 @pytest.mark.parametrize(("command", "name"), [("add-member", "db4"), ("replace-member", "db3")])
 def test_a_new_member_gets_the_settings(command: str, name: str) -> None:
     poolers = {"list": [{"name": "own", "conn": "host=/run/postgresql port=6432 user=pgbouncer"}]}
-    SETTINGS.write_text(yaml.safe_dump({"postgresql": {"pg_hba": [SHOP]}, "poolers": poolers}))
+    describe(local={"postgresql": {"pg_hba": [SHOP]}, "poolers": poolers})
     run(command, f"{name}=192.0.2.14")
     install_files(name)
     assert (client_rules()[-2:], config()["poolers"]) == ([SHOP, CLIENTS], poolers)
@@ -114,9 +125,9 @@ def test_removed_and_reordered_rules_stay_so_and_are_named() -> None:
 
 def test_a_missing_program_and_a_needed_restart_are_named() -> None:
     record = install()
-    SETTINGS.write_text("site: east\npostgresql: {callbacks: {on_start: /nowhere}}")
+    describe(local={"site": "east", "postgresql": {"callbacks": {"on_start": "/nowhere"}}})
     run("continue")
-    assert "there is no program /nowhere (settings.yml, line 2" in warnings(record)
+    assert re.search("postgresql.callbacks.on_start.*there is no program /nowhere", warnings(record))
     assert "site takes effect only when you restart" in warnings(record)
 
 
@@ -124,7 +135,7 @@ def test_a_script_with_windows_line_endings_is_named(tmp_path: Path) -> None:
     record, script = install(), tmp_path / "report-role"
     script.touch(0o755)
     script.write_bytes(b"#!/bin/sh\ntrue\n")
-    SETTINGS.write_text(f"postgresql: {{callbacks: {{on_start: {script}}}}}")
+    describe(local={"postgresql": {"callbacks": {"on_start": str(script)}}})
     run("continue")
     assert warnings(record) == ""
     script.write_bytes(b"#!/bin/sh\r\ntrue\r\n")
@@ -135,7 +146,7 @@ def test_a_password_in_the_settings_reaches_no_plan_record_or_public_file() -> N
     install(postgresql={"pg_hba": [LDAP]})
     holders = [path for path in Path().rglob("*") if path.is_file() and "hunter2" in path.read_text()]
     assert CONFIG in holders
-    assert not [path for path in holders if path != SETTINGS and (path.suffix == ".json" or path.stat().st_mode & 4)]
+    assert not [path for path in holders if (path.suffix == ".json" and path != STATE) or path.stat().st_mode & 4]
 
 
 def test_a_copy_of_the_directory_without_the_settings_is_outdated() -> None:
@@ -147,38 +158,62 @@ def test_a_copy_of_the_directory_without_the_settings_is_outdated() -> None:
     assert not revisions.includes(read("db1").plan, record.plan)
 
 
-@pytest.mark.parametrize(
-    ("text", "message"),
-    [
-        ("a: [", "not valid YAML"),
-        ("- a", "does not contain a dict"),
-        ("postgresql: 3", "postgresql 3"),
-        ("tags: [a]", "tags [...]"),
-        ("name: db1", "is managed by"),
-        ("consul: {host: a}", "is managed by"),
-        ("postgresql: {parameters: {SSL: off}}", "is managed by"),
-        ("postgresql: {pg_hba_primary: [local all all peer]}", "is managed by"),
-        ("postgresql: {authentication: {superuser: {password: hunter2}}}", "is managed by"),
-        ("bootstrap: {dcs: {ttl: 30}}", "edit-config"),
-        ("ttl: 30", "edit-config"),
-        ("postgresql: {parameters: {max_connections: 30}}", "edit-config"),
-        ("postgresql: {calbacks: {on_start: /a}}", "did you mean"),
-        ("postgresql: {pg_hba: local all all peer}", "postgresql.pg_hba"),
-        ("postgresql: {pg_hba: [{a: b}]}", "postgresql.pg_hba"),
-        (f"postgresql:\n  pg_hba:\n  - {SHOP}\n  - host all all 10.0.0.1 md5", "line 4"),
-        ("postgresql: {pg_hba: [host all all all ldpa ldapbindpasswd=hunter2]}", "no known authentication method"),
-        (f"postgresql: {{pg_hba: [{SHOP}]}}\npostgresql: {{callbacks: {{on_start: /a}}}}", "is set twice"),
-        (f"postgresql: {{pg_hba: [{SHOP}]}}\npostgresql:", "is set twice"),
-        ("poolers: {list: [{name: a}]}", "poolers.list"),
-    ],
-)
-def test_wrong_settings_are_refused_before_anything_is_written(text: str, message: str) -> None:
+WRONG = [
+    ("a: [", "not valid YAML"),
+    ("- a", "does not contain a dict"),
+    ("postgresql: 3", "postgresql 3"),
+    ("tags: [a]", "tags [...]"),
+    ("name: db1", "is managed by"),
+    ("consul: {host: a}", "is managed by"),
+    ("postgresql: {parameters: {SSL: off}}", "is managed by"),
+    ("postgresql: {pg_hba_primary: [local all all peer]}", "is managed by"),
+    ("postgresql: {authentication: {superuser: {password: hunter2}}}", "is managed by"),
+    ("bootstrap: {dcs: {ttl: 30}}", "the key dynamic"),
+    ("ttl: 30", "edit-config"),
+    ("postgresql: {parameters: {max_connections: 30}}", "edit-config"),
+    ("postgresql: {calbacks: {on_start: /a}}", "did you mean"),
+    ("postgresql: {pg_hba: local all all peer}", "postgresql.pg_hba"),
+    ("postgresql: {pg_hba: [{a: b}]}", "postgresql.pg_hba"),
+    (f"postgresql:\n  pg_hba:\n  - {SHOP}\n  - host all all 10.0.0.1 md5", "line 4"),
+    ("postgresql: {pg_hba: [host all all all ldpa ldapbindpasswd=hunter2]}", "no known authentication method"),
+    (f"postgresql: {{pg_hba: [{SHOP}]}}\npostgresql: {{callbacks: {{on_start: /a}}}}", "is set twice"),
+    (f"postgresql: {{pg_hba: [{SHOP}]}}\npostgresql:", "is set twice"),
+    ("poolers: {list: [{name: a}]}", "poolers.list"),
+]
+
+
+@pytest.mark.parametrize(("text", "message"), WRONG)
+def test_a_wrong_file_of_settings_is_refused_before_anything_is_written(text: str, message: str) -> None:
     SETTINGS.write_text(text)
     before, output = files(), run("renew", code=1).output
     assert message in output
     assert "settings.yml" in output
     assert "hunter2" not in output
     assert files() == before
+
+
+@pytest.mark.parametrize(("text", "message"), [case for case in WRONG if "hunter2" not in case[0]][2:])
+def test_wrong_settings_in_the_description_are_refused_with_their_line(text: str, message: str) -> None:
+    DESCRIPTION.write_text(f"local:\n{textwrap.indent(text, '  ')}\n{DESCRIPTION.read_text()}")
+    before, output = files(), run("renew", code=1).output
+    assert message.replace("line 4", "line 5") in output
+    assert re.search("cluster.yml, line [2-5]", output)
+    assert files() == before
+
+
+@pytest.mark.parametrize(
+    ("section", "content", "message"),
+    [
+        ({"pg_hba": ["!secret own"]}, "host all all all ldpa ldapbindpasswd=hunter2", "no known authentication method"),
+        ({"pg_ctl_timeout": "!secret own"}, "hunter2", "postgresql.pg_ctl_timeout !secret own"),
+    ],
+)
+def test_a_wrong_value_in_a_secret_is_refused_but_not_quoted(section: dict, content: str, message: str) -> None:
+    (DIRECTORY / "secrets/own").write_text(content)
+    describe(local={"postgresql": section})
+    output = run("renew", code=1).output
+    assert message in output
+    assert "hunter2" not in output
 
 
 def test_unusual_rules_are_accepted() -> None:
@@ -209,14 +244,22 @@ def test_a_broken_link_is_not_taken_for_empty_settings() -> None:
 @pytest.mark.parametrize("name", ["settings.yaml", "settings.yml.txt", "Settings.yml"])
 def test_a_misnamed_file_is_not_ignored(name: str) -> None:
     SETTINGS.with_name(name).touch()
-    assert "Rename it" in run("renew", code=1).output
+    assert "would be ignored. Move its content" in run("renew", code=1).output
 
 
-def test_a_rebuilt_directory_keeps_a_copy_of_the_settings_that_it_replaces() -> None:
-    SETTINGS.write_text("tags: {a: 1}")
-    plan = read("db1").plan
-    write_directory(DIRECTORY, plan, plan, supplied=Supplied(settings="tags: {b: 2}"))
-    assert [path.read_text() for path in sorted(DIRECTORY.glob("settings.yml*"))] == ["tags: {b: 2}", "tags: {a: 1}"]
+def test_a_file_of_settings_is_kept_when_the_description_takes_its_place() -> None:
+    SETTINGS.write_text("tags: {a: 1}  # for HAProxy\n")
+    assert "takes the place of settings.yml" in run("continue").output
+    assert DESCRIPTION.read_text().endswith("local:\n  tags: {a: 1}  # for HAProxy\n")
+    assert (files()["former/settings.yml"], SETTINGS.exists()) == (b"tags: {a: 1}  # for HAProxy\n", False)
+
+
+def test_a_file_of_settings_never_replaces_those_of_the_description() -> None:
+    install(tags={"a": 1})
+    SETTINGS.write_text("tags: {b: 2}")
+    before = files()
+    assert "settings.yml would be ignored" in run("renew", code=1).output
+    assert files() == before
 
 
 _WRITE_FILES_BEFORE_1_5 = """
@@ -251,7 +294,9 @@ installed = record.Record("db1", "", own.plan, layout, tuple(own.secrets))
     program += _WRITE_FILES if release in releases_since("1.5.0") else _WRITE_FILES_BEFORE_1_5
     environment = {**os.environ, "PYTHONPATH": str(released_tree(release))}
     subprocess.run([sys.executable, "-c", program], env=environment, check=True)
-    record = install(read_record(Path("etc/setup.json")), postgresql={"pg_hba": [SHOP]})
+    SETTINGS.write_text(yaml.safe_dump({"postgresql": {"pg_hba": [SHOP]}}))
+    run("continue")
+    record = install_files(before=read_record(Path("etc/setup.json")))
     assert (client_rules()[-2:], warnings(record)) == ([SHOP, CLIENTS], "")
 
 

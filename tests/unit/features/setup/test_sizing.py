@@ -1,7 +1,5 @@
 """The sizes that `setup` chooses for a member, and what overrides them."""
 
-import json
-
 import pytest
 from msgspec.structs import replace
 
@@ -17,7 +15,7 @@ from patroni_clone.features.setup.host import sizing
 from patroni_clone.features.setup.plan import Plan
 from patroni_clone.reports.probes import machine
 from patroni_clone.system import capacity
-from testbed.clusters.setup_directory import CREATE, DIRECTORY, LAYOUT, V4, read, run
+from testbed.clusters.setup_directory import CREATE, DIRECTORY, LAYOUT, V4, read, run, write_former_format
 
 
 @pytest.fixture(autouse=True)
@@ -59,10 +57,8 @@ def test_a_member_is_never_sized_beyond_its_machine(memory, others, divisor, cap
 def test_only_a_directory_from_an_earlier_release_logs_statements_that_succeed(is_new):
     """A `CREATE ROLE` that waits for a standby or a lock would leave its password in the log."""
     run(*CREATE)
-    plan = json.loads((DIRECTORY / "plan.json").read_text())
     if not is_new:
-        del plan["hides_statements"]
-    (DIRECTORY / "plan.json").write_text(json.dumps(plan))
+        write_former_format(without="hides_statements")
     run(*CREATE)
     run("add-member", "db4=192.0.2.14")
     chosen = sizing.sized(replace(LAYOUT, version=18), read("db4").plan, 0).parameters
@@ -89,9 +85,8 @@ def test_an_unusable_memory_is_refused(text):
 
 def test_a_cluster_of_an_earlier_release_is_not_sized():
     run(*CREATE)
-    plan = json.loads((DIRECTORY / "plan.json").read_text())
-    assert plan.pop("memory") == "auto"
-    (DIRECTORY / "plan.json").write_text(json.dumps(plan))
+    assert read("db1").plan.memory == "auto"
+    write_former_format(without="memory")
     run(*CREATE)
     run("add-member", "db4=192.0.2.14")
     assert sizing.sized(LAYOUT, read("db4").plan, 0) == LAYOUT

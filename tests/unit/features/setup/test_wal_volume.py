@@ -18,7 +18,7 @@ from patroni_clone.features.setup.installing.job import Job
 from patroni_clone.features.setup.plan import SetupError
 from patroni_clone.features.setup.record import Record
 from patroni_clone.postgresql.server.child_programs import user_options
-from testbed.clusters.setup_directory import CREATE, DIRECTORY, LAYOUT, USER, install_files, read, run
+from testbed.clusters.setup_directory import CREATE, LAYOUT, USER, describe, install_files, read, run
 
 CONFIG = Path("etc/patroni.yml")
 
@@ -30,7 +30,7 @@ def _directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def install(options: Any, before: Record | None = None) -> Record:
-    (DIRECTORY / "settings.yml").write_text(yaml.safe_dump({"postgresql": {"basebackup": options}}))
+    describe(local={"postgresql": {"basebackup": options}})
     run("continue")
     return install_files(before=before)
 
