@@ -9,11 +9,12 @@ from msgspec.structs import replace
 
 from patroni_clone.features.setup import certificates
 from patroni_clone.features.setup.apply.holding import Held
-from patroni_clone.features.setup.apply.messages import Report
+from patroni_clone.features.setup.apply.messages import Report, Request
+from patroni_clone.features.setup.apply.ssh import Login
 from patroni_clone.features.setup.apply.target import Target
 from patroni_clone.features.setup.bundle import Bundle
 from patroni_clone.features.setup.ledger import Holdings
-from patroni_clone.features.setup.plan import SetupError
+from patroni_clone.features.setup.plan import Member, SetupError
 from patroni_clone.features.setup.planning import contents
 from patroni_clone.features.setup.state import Pair, State
 from testbed.clusters.setup_directory import CREATE, DIRECTORY, describe, described, files, read, run
@@ -21,6 +22,10 @@ from testbed.clusters.setup_directory import CREATE, DIRECTORY, describe, descri
 JOB = Path("job")
 NAMES = ("db1", "db2", "db3")
 MEMBERS = {name: f"192.0.2.1{name[-1]}" for name in (*NAMES, "db4")}
+
+
+def request(member: Member) -> Request:
+    return Request(name=member.name, cluster="batman", config_dir="/etc/patroni", timeout=1)
 
 
 @dataclass
@@ -33,7 +38,7 @@ class Machines:
         stored = contents.require(directory)
         asked = (machine for machine in stored.machines() if machine.name not in skip)
         reports = {m: Report(holdings=self.holdings.get(m.name), empty=m.name not in self.holdings) for m in asked}
-        return Target(stored, Held(reports, {}), skip, force=force)
+        return Target(stored, Held(reports, {}, Login(), request), skip, force=force)
 
     def install(self, bundle: Bundle) -> None:
         pair = Pair(bundle.certificate, bundle.key, bundle.plan.generation("certificates"))
