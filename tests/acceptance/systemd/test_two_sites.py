@@ -113,7 +113,7 @@ def create(sites: Sites) -> None:
     sites.run(sites.psql(EAST), schema + TABLE)
     output = "-p StandardOutput=append:/share/ledger -p StandardError=journal"
     sites.run(f"systemd-run -u writer {output} python3 /share/writer.py '{EITHER_SITE}'")
-    assert "with the directory of east" in sites.run(apply_west, code=1)
+    assert "First run patronictl setup apply" in sites.run(apply_west, code=1)
     sites.run(f"{apply_east}\n{apply_west}")
     for machine in sites.servers[2:]:  # The first backup must not depend on a daemon that has seen the empty cluster.
         machine.run("systemctl try-restart patroni patroni@west")
