@@ -38,39 +38,50 @@ class Link:
 
     def linked(self, plan: Plan, base: State | None) -> tuple[Plan, dict[SecretName, str]]:
         """Return the plan with the other site as it is now, and the passwords to take over. Raises SetupError."""
-        installed_site = self._installed.plan.other_site if self._installed else None
-        if not self._relative:
-            if installed_site:
-                self.warnings.append(f"This removes the link to the site {installed_site.cluster}.")
-            return plan, {}
-        if self._installed is None and plan.other_site is None:
+        if self._relative and self._installed is None and plan.other_site is None:
             raise link.second_primary(plan, f"in {self._path}", str(self._path))
-        files = self._read_files()
-        if plan.other_site is None:
-            plan = replace(plan.of_existing_cluster(), other_site=installed_site or self._new_site(files))
-        assert plan.other_site is not None
-        assert base is not None
+        files = self._read_files() if self._relative else None
+        plan = self._with_wanted_site(plan, files) if self._relative else plan
         # The directory's copy of the state may have got its values from an outdated copy of the other directory.
-        known = installed_site if installed_site and installed_site.cluster == plan.other_site.cluster else None
+        known = self._installed.plan.other_site if self._installed else None
+        if known and not (plan.other_site and plan.other_site.cluster == known.cluster):
+            self.warnings.append(f"This removes the link to the site {known.cluster}.")
+            known = None
+        if plan.other_site is None or base is None:
+            return plan, {}
         known = replace(known or plan.other_site, directory=self._relative)
         other = self._read_members(known, files)
         plan = self._with_current_site(plan, known, files, other)
-        if other is None:
-            return plan, {}
+        return self._with_passwords(plan, base, other) if other else (plan, {})
+
+    def _with_wanted_site(self, plan: Plan, files: Contents | None) -> Plan:
+        """Return the plan with the link, which `create --follow` may have made in another copy of the directory."""
+        installed = self._installed.plan.other_site if self._installed else None
+        site = plan.other_site or installed
+        has_other_name = bool(site and files and files.description.keys.cluster != site.cluster)
+        if site is None or (has_other_name and installed and installed.directory != self._relative):
+            return replace(plan.of_existing_cluster(), other_site=self._new_site(files))
+        return replace(plan, other_site=site)
+
+    def _with_passwords(self, plan: Plan, base: State, other: State) -> tuple[Plan, dict[SecretName, str]]:
+        site = other.plan.cluster
         if not (plan.pending_follow or link.is_site(other.plan.other_site, base.plan, base.ca)):
             self._holdings = []
             self.warnings.append(
-                f"The site {known.cluster} has removed its link to {plan.cluster}, so the sites no longer share their "
+                f"The site {site} has removed its link to {plan.cluster}, so the sites no longer share their "
                 f"passwords. Run: {patronictl('setup unlink')}"
             )
             return plan, {}
         self.warnings += link.disagreements(plan, base.secrets, other)
         if self._installed and (lagging := self._lagging(self._installed, passwords_only=True)):
             self.warnings.append(
-                f"The new passwords of {plan.cluster} have yet to reach {', '.join(lagging)} in the site "
-                f"{known.cluster}. Run: {link.apply_command(self._path)}"
+                f"The new passwords of {plan.cluster} have yet to reach {', '.join(lagging)} in the site {site}. Run: "
+                f"{link.apply_command(self._path)}"
             )
-        return link.with_passwords(plan, base.secrets, other)
+        plan, passwords = link.with_passwords(plan, base.secrets, other)
+        if passwords:
+            printing.say(f"The site {site} has newer passwords: {', '.join(passwords)}.")
+        return plan, passwords
 
     def _read_files(self) -> Contents | None:
         """Return the other directory's contents, or None if it is missing or unusable."""
@@ -83,14 +94,14 @@ class Link:
         return files
 
     def _new_site(self, files: Contents | None) -> OtherSite:
-        """Return the site that `create --follow` has described in another copy of the two directories."""
+        """Return the site that the other directory describes. Raises SetupError unless it was created for this one."""
         keys, ca = files.description.keys if files else None, Authority.read(self._path).certificates if files else ""
         names_this = keys and (self._path / keys.linked_directory).resolve() == self._contents.directory.resolve()
         if not (files and keys and keys.follow and names_this and ca):
             self._contents.description.refuse(
                 "other_site",
-                f"The cluster has no second site yet, and {self._path} describes none for it. Fetch the {FILE} and "
-                "ca.pem that `patronictl setup create --follow` has written there, or delete this key",
+                f"{self._path} describes no second site of this cluster. Correct this key, or fetch the {FILE} and "
+                "ca.pem that `patronictl setup create --follow` has written there",
             )
         return link.as_site(files.plan(), ca, self._relative)
 

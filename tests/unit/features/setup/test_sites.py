@@ -265,7 +265,7 @@ class Machines:
         for file in (*DIRECTORY.glob("*.bundle"), *WEST.glob("*.bundle")):
             each = bundle.read(str(file))
             self.installed[each.member.host] = each
-        self._publish()
+        self.publish()
 
     def answer_checks(self, report: Report) -> None:
         self._write("check", report)
@@ -273,7 +273,7 @@ class Machines:
     def _write(self, name: str, report: Report) -> None:
         (self.path / name).write_text(f"{REPORT_PREFIX}{msgspec.json.encode(report).decode()}\n")
 
-    def _publish(self) -> None:
+    def publish(self) -> None:
         for host, each in self.installed.items():
             pairs = {each.name: Pair(each.certificate, each.key)}
             state = State(plan=each.plan, ca=each.ca, secrets=dict(each.secrets), pairs=pairs)
@@ -288,7 +288,7 @@ class Machines:
             if code == 0 and request.bundle and "--dry-run" not in options:
                 self.installed[file.stem] = request.bundle
             file.unlink()
-        self._publish()
+        self.publish()
         return output
 
     def mark(self, hosts: tuple[str, ...], condition: str) -> None:
@@ -402,7 +402,7 @@ def test_passwords_of_unknown_age_are_kept_and_reported(machines: Machines) -> N
     for host in WEST_HOSTS:
         each = machines.installed[host]
         machines.installed[host] = replace(each, secrets={**each.secrets, "rewind": "edited\n"})
-    machines.apply(DIRECTORY)
+    machines.publish()
     assert "have different rewind passwords" in machines.apply(DIRECTORY)
     assert machines.east.secrets["rewind"] != "edited\n"
 
@@ -510,12 +510,23 @@ def test_a_checkout_installs_the_link_that_another_copy_has_described(machines: 
     for host in EAST_HOSTS:
         each = machines.installed[host]
         machines.installed[host] = replace(each, plan=replace(each.plan, other_site=None))
-    machines.apply(west, "--dry-run")
+    machines.publish()
     west.rename("elsewhere")
-    assert "describes none for it" in machines.apply(east, code=1)
+    assert "describes no second site" in machines.apply(east, code=1)
     Path("elsewhere").rename(west)
     machines.apply(east)
     assert other_site(machines.east) == linked
+
+
+def test_a_checkout_replaces_a_lost_site_in_one_step(machines: Machines) -> None:
+    east, _ = checkout("job")
+    for host in EAST_HOSTS:
+        each = machines.installed[host]
+        lost = OtherSite("lost", "../lost", (parse_member("db9=192.0.2.39"),), 5432, each.ca)
+        machines.installed[host] = replace(each, plan=replace(each.plan, other_site=lost))
+    machines.publish()
+    assert "removes the link to the site lost" in machines.apply(east)
+    assert admitted(machines.east) == ["db4", "db5", "db6"]
 
 
 @pytest.mark.parametrize("options", [(), ("--new-cluster",)])
