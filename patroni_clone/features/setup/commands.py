@@ -132,7 +132,7 @@ COMMANDS = _setup.commands
 
 @_setup.command(
     "create",
-    help="Write a bundle for each member of a new cluster. A bundle is a file with the "
+    help="Describe a new cluster in cluster.yml, and write a bundle for each member. A bundle is a file with the "
     "member's settings, certificates and passwords.",
 )
 @click.argument("cluster_name", required=False)
@@ -300,7 +300,7 @@ def install(bundle: str, no_start: bool, dry_run: bool, **options: Any) -> None:
     installer.install(content, job.InstallOptions(start=not no_start, **options), dry_run=dry_run)
 
 
-@_setup.command("add-member", help="Add a member, and write new bundles.")
+@_setup.command("add-member", help="Add a member to cluster.yml.")
 @click.argument("member", metavar="NAME=ADDRESS")
 @click.option("--witness", is_flag=True, help="Add a witness, which runs a DCS server but no PostgreSQL.")
 @_options_for_certificates
@@ -308,14 +308,14 @@ def add_member(directory: Path, member: str, **options: Any) -> None:
     members.add_member(directory, parse_member(member), **options)
 
 
-@_setup.command("remove-member", help="Remove a member, and write new bundles.")
+@_setup.command("remove-member", help="Mark a member as removed in cluster.yml.")
 @click.argument("name", shell_complete=_complete_machine)
 @_options_for_certificates
 def remove_member(directory: Path, name: str, **options: Any) -> None:
     members.remove_member(directory, name, **options)
 
 
-@_setup.command("replace-member", help="Write bundles that replace a lost member with an empty machine.")
+@_setup.command("replace-member", help="Replace a lost member with an empty machine in cluster.yml.")
 @click.argument("member", metavar="NAME[=ADDRESS]", shell_complete=_complete_machine)
 @_options_for_certificates
 def replace_member(directory: Path, member: str, **options: Any) -> None:
@@ -334,7 +334,7 @@ def recover(directory: Path, cluster: str | None, config_dir: str, **options: An
     recovery.recover(directory, installed(Path(config_dir), cluster), config_dir, **options)
 
 
-@_setup.command("move-to-etcd", help="Write bundles that replace raft with a new etcd on the members.")
+@_setup.command("move-to-etcd", help="Replace raft with a new etcd on the members in cluster.yml.")
 @click.option("--etcd-port", type=_PORT, help="Use this client port for etcd (default: 2379).")
 @click.option("--etcd-peer-port", type=_PORT, help="Use this peer port for etcd (default: 2380).")
 @_options_for_certificates
@@ -342,20 +342,20 @@ def move_to_etcd(directory: Path, etcd_port: int | None, etcd_peer_port: int | N
     write_etcd_bundles(directory, {"etcd": etcd_port, "etcd_peer": etcd_peer_port}, **options)
 
 
-@_setup.command("renew", help="Write bundles with new certificates.")
+@_setup.command("renew", help="Request new certificates in cluster.yml.")
 @_options_for_certificates
 def renew(directory: Path, **options: Any) -> None:
     renewal.renew(directory, **options)
 
 
-@_setup.command("add-clients", help="Admit applications from networks, and write new bundles.")
+@_setup.command("add-clients", help="Admit applications from networks, in cluster.yml.")
 @click.argument("networks", nargs=-1, required=True, metavar="NETWORK...")
 @_options_for_bundles
 def add_clients(directory: Path, networks: tuple[str, ...], dry_run: bool) -> None:
     client_networks.change_clients(directory, networks, (), dry_run=dry_run)
 
 
-@_setup.command("remove-clients", help="Stop admitting applications from networks, and write new bundles.")
+@_setup.command("remove-clients", help="Stop admitting applications from networks, in cluster.yml.")
 @click.argument("networks", nargs=-1, required=True, metavar="NETWORK...")
 @_options_for_bundles
 def remove_clients(directory: Path, networks: tuple[str, ...], dry_run: bool) -> None:
@@ -364,7 +364,7 @@ def remove_clients(directory: Path, networks: tuple[str, ...], dry_run: bool) ->
 
 @_setup.command(
     "enforce-hba",
-    help="Write bundles in which the pg_hba rules of cluster.yml also apply to connections from the members. Only a "
+    help="Make the pg_hba rules of cluster.yml also apply to connections from the members. Only a "
     "cluster from release 1.6.0 or earlier needs this.",
 )
 @_options_for_bundles
@@ -372,7 +372,7 @@ def enforce_hba(directory: Path, dry_run: bool) -> None:
     client_networks.enforce_hba(directory, dry_run=dry_run)
 
 
-@_setup.command("set-virtual-ip", help="Write bundles that give the primary a virtual IP address.")
+@_setup.command("set-virtual-ip", help="Add a virtual IP address for the primary to cluster.yml.")
 @click.argument("address")
 @option_no_keepalived
 @_options_for_bundles
@@ -380,20 +380,20 @@ def set_virtual_ip(directory: Path, address: str, no_keepalived: bool, dry_run: 
     virtual_ip.change_virtual_ip(directory, VirtualIp(parse_virtual_ip(address), not no_keepalived), dry_run=dry_run)
 
 
-@_setup.command("remove-virtual-ip", help="Write bundles that remove the virtual IP address.")
+@_setup.command("remove-virtual-ip", help="Remove the virtual IP address from cluster.yml.")
 @_options_for_bundles
 def remove_virtual_ip(directory: Path, dry_run: bool) -> None:
     virtual_ip.change_virtual_ip(directory, None, dry_run=dry_run)
 
 
-@_setup.command("set-pooler", help="Write bundles that run PgBouncer on each member.")
+@_setup.command("set-pooler", help="Add a PgBouncer on each member to cluster.yml.")
 @_pooler_options
 @_options_for_bundles
 def set_pooler(directory: Path, dry_run: bool, **given: Any) -> None:
     pooler.set_pooler(directory, given["pooler_port"], given["pool_size"], dry_run=dry_run, mode=given["pool_mode"])
 
 
-@_setup.command("remove-pooler", help="Write bundles that remove PgBouncer.")
+@_setup.command("remove-pooler", help="Remove PgBouncer from cluster.yml.")
 @_options_for_bundles
 def remove_pooler(directory: Path, dry_run: bool) -> None:
     pooler.remove_pooler(directory, dry_run=dry_run)
@@ -401,7 +401,7 @@ def remove_pooler(directory: Path, dry_run: bool) -> None:
 
 @_setup.command(
     "set-repository",
-    help="Write bundles that configure the backup repository.\n\nLOCATION is a shared directory or s3://BUCKET/PATH.",
+    help="Set the backup repository in cluster.yml.\n\nLOCATION is a shared directory or s3://BUCKET/PATH.",
 )
 @click.argument("repository", metavar="LOCATION", shell_complete=complete_directory)
 @describes_repository
@@ -413,7 +413,8 @@ def set_repository(directory: Path, force: bool, dry_run: bool, **options: Any) 
 
 @_setup.command(
     "change-passwords",
-    help="Write bundles with new passwords.\n\nNAME is superuser, replication, rewind, restapi or raft (default: all).",
+    help="Request new passwords in cluster.yml.\n\n"
+    "NAME is superuser, replication, rewind, restapi or raft (default: all).",
 )
 @click.argument("names", nargs=-1, metavar="[NAME]...")
 @_options_for_bundles
@@ -440,7 +441,7 @@ def link(directory: Path, other_directory: str) -> None:
     sites.relink(directory, Path(os.path.abspath(other_directory)))
 
 
-@_setup.command("unlink", help="Write bundles that remove the link to the other site.")
+@_setup.command("unlink", help="Remove the link to the other site from cluster.yml.")
 @_options_for_bundles
 def unlink(directory: Path, dry_run: bool) -> None:
     sites.remove_link(directory, dry_run=dry_run)

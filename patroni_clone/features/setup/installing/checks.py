@@ -231,9 +231,9 @@ def _check_update(before: Record, after: Record, data_dir: str | None, bin_dir: 
     }
     if changed := [what for what, (was, wanted) in unchangeable.items() if was != wanted]:
         raise SetupError(
-            f"This cannot be changed on an installed member: {', '.join(changed)}. Repeat your "
-            "`patronictl setup create` with --force and the previous values, and install the bundle with its previous "
-            "options. A member gets another address on an empty machine, with: "
+            f"This cannot be changed on an installed member: {', '.join(changed)}. Write the previous values in "
+            "cluster.yml, and install the bundle with its previous options. A member gets another address on an "
+            "empty machine, with: "
             f"{patronictl('setup replace-member', operands=[f'{before.name}=NEW_ADDRESS'])}"
         )
     if old.failover_time != new.failover_time:

@@ -85,8 +85,13 @@ def read(directory: Path) -> Contents | None:
     cached = _decoded(secrets_directory / STATE_FILE, State) if os.path.isdir(secrets_directory) else None
     former_plan = _decoded(directory / FORMER_PLAN, Plan)
     if description is not None:
-        if former_plan is not None and not (cached and revisions.includes(cached.plan, former_plan)):
-            raise SetupError(f"{directory / FORMER_PLAN} would be ignored, because {FILE} replaces it. Delete it")
+        if former_plan is not None:  # A conversion was interrupted, or a program has written the file again.
+            is_unedited = _decoded(directory / "former" / FORMER_PLAN, Plan) in (None, former_plan)
+            if not (is_unedited and cached and revisions.includes(cached.plan, former_plan)):
+                raise SetupError(
+                    f"{directory / FORMER_PLAN} would be ignored, because {FILE} replaces it. Make any change there, "
+                    f"and delete {FORMER_PLAN}"
+                )
         return with_former_files(Contents(directory, description, cached, cached.plan if cached else None))
     if former_plan is not None:
         cached = _former_state(directory, former_plan)

@@ -115,3 +115,17 @@ def test_an_interrupted_conversion_can_be_repeated(name: str, monkeypatch: pytes
     convert()
     assert bundles() == released
     assert "plan.json" not in files()
+
+
+def test_an_edited_plan_that_returns_is_not_ignored() -> None:
+    write_with_all_features("2.0.0", "raft")
+    convert()
+    former = (DIRECTORY / "former" / "plan.json").read_text()
+    (DIRECTORY / "plan.json").write_text(former.replace('"postgresql": 5432', '"postgresql": 5433'))
+    assert "would be ignored" in run("renew", code=1).output
+
+
+def test_a_repeated_create_keeps_the_failover_time() -> None:
+    run(*CREATE, "--failover-time", "30")
+    run(*CREATE, "--force", "--alt-name", "db.example.com")
+    assert contents.require(DIRECTORY).plan().failover_time == 30
