@@ -416,7 +416,7 @@ def test_an_outdated_file_does_not_undo_a_change_of_the_other_sites_members(
     machines.apply(east)
     assert admitted(machines.east) == ["db4", "db5", "db6", "db7"]
     assert "other site" not in machines.apply(west)
-    machines.mark(() if members_answer else WEST_HOSTS, "down")
+    machines.mark(() if members_answer else (*WEST_HOSTS, "192.0.2.27"), "down")
     assert "directory is ignored" in machines.apply(outdated)
     assert admitted(machines.east) == ["db4", "db5", "db6", "db7"]
 
@@ -432,7 +432,7 @@ def test_an_outdated_file_does_not_admit_a_former_member(machines: Machines, mem
         machines.installed.pop("192.0.2.27", None)
         machines.apply(east)
     (west / "cluster.yml").write_text(longer)
-    machines.mark(() if members_answer else WEST_HOSTS, "down")
+    machines.mark(() if members_answer else (*WEST_HOSTS, "192.0.2.27"), "down")
     assert "is outdated" in machines.apply(east)
     assert admitted(machines.east) == ["db4", "db5", "db6"]
 
@@ -486,6 +486,18 @@ def test_a_lost_site_does_not_block_a_change(
     assert "--skip" not in output
     assert "10.9.0.0/16" in machines.east.plan.clients
     assert other_site(machines.east) == other_site(before)
+
+
+def test_another_cluster_in_the_place_of_the_other_site_is_not_trusted(machines: Machines) -> None:
+    before = machines.east
+    shutil.rmtree(WEST)
+    run("create", "--other-machine", "west", *MEMBERS, "--directory", "west")
+    machines.installed |= {host: west() for host in WEST_HOSTS}
+    machines.publish()
+    output = machines.apply(DIRECTORY)
+    assert "belongs to another cluster" in output
+    assert "its machines have another cluster" in output
+    assert machines.east == before
 
 
 def test_a_site_that_was_given_up_gets_no_new_passwords(machines: Machines) -> None:
