@@ -97,7 +97,8 @@ class Cluster:
     def assert_intact(self, *, errors: bool = False) -> None:
         """The cluster is healthy and has every acknowledged row. Without `errors`, no write has failed."""
         self.update_client()
-        self.home.wait_for(f"patronictl status; [ $(patronictl list | grep -c streaming) = {len(self.members) - 1} ]")
+        member = self.home if self.home is not self.client else self.members["db1"]
+        member.wait_for(f"patronictl status; [ $(patronictl list | grep -c streaming) = {len(self.members) - 1} ]")
         assert self.writer.missing_rows() == set()
         failed = self.writer.take_failures()
         assert errors or not failed, self.client.journal("-u writer | grep -v INSERT | tail -n 20")

@@ -14,7 +14,7 @@ _Signer = tuple[x509.Certificate, ec.EllipticCurvePrivateKey]
 
 
 def settings(directory: Path | str) -> dict[str, Any]:
-    """Return the content of settings.yml for the files that `CompanyCa.issue` writes."""
+    """Return the keys of `local` in cluster.yml for the files that `CompanyCa.issue` writes."""
     roles = {role: {"sslrootcert": f"{directory}/root.pem"} for role in ("superuser", "replication", "rewind")}
     parameters = {"ssl_cert_file": f"{directory}/db.pem", "ssl_key_file": f"{directory}/db.key"}
     return {"postgresql": {"parameters": parameters, "authentication": roles}}

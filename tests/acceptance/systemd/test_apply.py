@@ -86,11 +86,11 @@ def test_a_member_is_added(cluster: Cluster) -> None:
 
 
 def test_an_outdated_directory_is_refused_until_it_is_updated(cluster: Cluster) -> None:
-    """The copy has a higher serial number than the cluster, and lacks a network, the passwords and the key of db4."""
+    """The copy has a higher revision than the cluster, and lacks a network, the passwords and the key of db4."""
     cluster.run(
         "rm -r patroni-setup; mv saved patroni-setup; for n in 1 2 3 4 5; do patronictl setup renew >/dev/null; done"
     )
-    assert cluster.refuse(APPLY).count("would undo a change") == 3
+    assert "generations.superuser has already reached 2" in cluster.refuse(APPLY)
     kept = "cat /etc/patroni/{patroni.yml,tls/ca.pem,secrets/*} | md5sum"
     before = cluster.on_all(kept)
     cluster.follow("reference/setup.md", "Rebuild the setup directory", "[2/4]")

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests.support.description_file import set_keys
 from tests.support.systemd import Machine, Machines, on_all
 from tests.support.systemd_site import Site, primary
 
@@ -25,7 +26,7 @@ def site() -> Iterator[Site]:
         on_all(site.all, f"apt-get install -y pgbackrest; {MOUNT}")
         site.follow("start.md", "2. Create the bundles")
         site.db1.run("patronictl setup set-repository /backup")
-        site.db1.write("/patroni-setup/pgbackrest.conf", "[global:backup]\nlog-level-file=detail\n")
+        set_keys(site.db1, {"pgbackrest": {"backup": {"log-level-file": "detail"}}})
         site.follow("start.md", "3. Install the bundles")
         site.await_streaming(2)
         site.db1.run("patronictl failover-time --set 30 --force; patronictl backup enable")

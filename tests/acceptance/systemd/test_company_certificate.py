@@ -6,10 +6,10 @@ The tests build on each other.
 from collections.abc import Iterator
 
 import pytest
-import yaml
 
 from tests.support.applied_cluster import APPLY, POSTMASTER, Cluster
 from tests.support.company_pki import CompanyCa, settings
+from tests.support.description_file import set_keys
 from tests.support.machine_writer import MachineWriter
 from tests.support.systemd import Machine, Machines
 
@@ -86,7 +86,7 @@ def test_a_missing_file_is_named_before_any_machine_is_changed(cluster: NamedClu
     deliver(*cluster.members.values())
     cluster.members["db2"].run("chown root: /etc/company/db.key")
     cluster.members["db3"].run("rm /etc/company/db.pem")
-    cluster.home.write("/patroni-setup/settings.yml", yaml.safe_dump(settings("/etc/company")), mode="600")
+    set_keys(cluster.home, {"local": settings("/etc/company")})
     before = cluster.on_all("md5sum /etc/patroni/*.* /etc/patroni/tls/*")
     output = cluster.run(APPLY, 1)
     assert "postgres cannot read /etc/company/db.key" in output.partition("db2 (db2.corp.test): ")[2]
@@ -127,7 +127,7 @@ def test_new_passwords_a_renewal_and_a_new_member_work_with_it(cluster: NamedClu
 
 
 def test_the_cluster_changes_back(cluster: NamedCluster) -> None:
-    cluster.run(": >patroni-setup/settings.yml")
+    set_keys(cluster.home, {"local": None, "revision": 100})  # Only a higher revision may undo a change.
     cluster.apply_and_verify()
     cluster.assert_only_trusted(PRIVATE, ROOT)
     cluster.on_all(f"cmp {PRIVATE} /etc/patroni/tls/server-cas.pem")

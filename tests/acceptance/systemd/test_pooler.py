@@ -4,6 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests.support.description_file import add_rules
 from tests.support.life.application import CLIENT
 from tests.support.life.cluster import Cluster, blocks, build_template
 from tests.support.life.operations import OPERATIONS
@@ -43,8 +44,7 @@ def test_new_roles_databases_and_passwords_need_only_the_access_rule(cluster: Cl
     on_primary(cluster, "CREATE ROLE blog LOGIN PASSWORD 'robin'; CREATE DATABASE blog; CREATE ROLE guests")
     assert "no pg_hba.conf entry" in client.attempt(query(login(2, "blog", port=5432))).stdout
     assert "login rejected" in client.attempt(query(login(2, "blog"))).stdout
-    rules = f"  - hostssl all +guests all reject\n  - hostssl blog all {CLIENT}/32 scram-sha-256\n"
-    cluster.home.run("cat >>patroni-setup/settings.yml", stdin=rules)
+    add_rules(cluster.home, "hostssl all +guests all reject", f"hostssl blog all {CLIENT}/32 scram-sha-256")
     cluster.run("patronictl setup apply")
     assert client.wait_for(query(login(2, "blog"))) == "f"
     on_primary(cluster, "ALTER ROLE blog PASSWORD 'lark'")

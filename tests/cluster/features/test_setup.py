@@ -8,6 +8,7 @@ import pytest
 import yaml
 
 from patroni_clone.demo.members import NotInTime, wait_until
+from tests.support.description_file import with_keys
 from tests.support.setup_site import CTL, NAMES, Site, site
 
 __all__ = ["site"]
@@ -76,12 +77,16 @@ def test_a_cluster_that_renews_its_certificates_and_grows_under_a_writer(site: S
     writer = site.start("db4", "writer", "pgbench", "-n", "-C", "-R", "3", "-T", "900", "-f", "row.sql", site.conninfo)
     wait_until(lambda: site.sql("SELECT count(*) > 0 FROM written") == "t")
 
-    settings = site.where / "patroni-setup/settings.yml"
-    settings.write_text("postgresql: {pg_hba: [host all postgres all trust unknown=1]}")
+    description = site.where / "patroni-setup/cluster.yml"
+
+    def set_rule(rule: str) -> None:
+        description.write_text(with_keys(description.read_text(), {"local": {"postgresql": {"pg_hba": [rule]}}}))
+
+    set_rule("host all postgres all trust unknown=1")
     site.run("db1", *CTL, "setup", "renew")
     assert "PostgreSQL would not start" in site.install("db1", code=1)
     assert "PostgreSQL cannot read entry" in site.install("db1", "--force", code=1)
-    settings.write_text("postgresql: {pg_hba: [host all postgres all trust]}")
+    set_rule("host all postgres all trust")
     site.run("db1", *CTL, "setup", "add-member", "db4=10.77.0.4")
     for name in NAMES[:3]:
         assert "Reloaded the daemon" in site.install(name)
@@ -94,7 +99,7 @@ def test_a_cluster_that_renews_its_certificates_and_grows_under_a_writer(site: S
     for name in NAMES:
         site.run("db4", "psql", "-wc", "", f"host={site.network.address(name)} user=postgres sslmode=disable")
     site.run("db4", *CTL, "setup", "rebuild-directory", "--config-dir", "db4/etc", "--directory", "rebuilt")
-    assert (site.where / "rebuilt/settings.yml").read_text() == settings.read_text()
+    assert yaml.safe_load((site.where / "rebuilt/cluster.yml").read_text()) == yaml.safe_load(description.read_text())
     try:  # The DCS shows the previous state for a cycle.
         wait_until(lambda: not site.warnings(), 90)
     except NotInTime:

@@ -109,7 +109,7 @@ def _assert_subscribed(cluster: Cluster, rows: set[int]) -> None:
 
 
 def _assert_pooled(cluster: Cluster, rows: set[int]) -> None:
-    if json.loads(cluster.home.run("cat patroni-setup/plan.json")).get("pooler"):
+    if json.loads(cluster.home.run("cat /etc/patroni/setup.json"))["plan"].get("pooler"):
         for name, machine in cluster.members.items():
             assert rows <= cluster.application.rows_through_pooler(machine.address), f"The pooler of {name} lacks rows"
 

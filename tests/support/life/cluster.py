@@ -39,7 +39,9 @@ echo '/share/backup /backup none bind' >>/etc/fstab
 """
 OPTIONS = f"--repository /backup --virtual-ip {VIRTUAL_IP} --clients 10.1.0.0/16 --memory 512MB"
 _SETTINGS = f"postgresql:\n  pg_hba:\n  - hostssl shop shop,cdc {CLIENT}/32 scram-sha-256\n"
-"""Only this rule admits the client, which is outside the network of `--clients`."""
+"""Only this rule admits the client, which is outside the network of `--clients`.
+
+It is written to settings.yml, because earlier releases create this cluster too. `apply` moves it into cluster.yml."""
 _PARAMETERS = "-p wal_level=logical -p shared_preload_libraries=pg_stat_statements"
 SCHEMA = f"""
 CREATE ROLE shop LOGIN PASSWORD 'robin';

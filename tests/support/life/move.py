@@ -2,6 +2,7 @@
 
 import itertools
 
+from tests.support.description_file import add_rules
 from tests.support.life.application import CLIENT, TIMEOUTS, VIRTUAL_IP
 from tests.support.life.cluster import OPTIONS, SCHEMA, WITNESS, Cluster, blocks
 from tests.support.systemd import Machine
@@ -113,7 +114,7 @@ class MovedCluster(Cluster):
         """Make the fenced source follow the cluster, and return the writes to it."""
         start, configure, restart = blocks("move-back.md", "Make the source follow")
         rule = "hostssl replication replicator 10.0.0.9/32 scram-sha-256"
-        self.home.run(f"sed -i '/^  pg_hba:/a\\  - {rule}' patroni-setup/settings.yml")
+        add_rules(self.home, rule)
         password = self.home.run("cat patroni-setup/secrets/replication")
         self.source.write("/var/lib/postgresql/.pgpass", f"*:*:*:replicator:{password}\n", "postgres:postgres", "600")
         self.source.run(start)
