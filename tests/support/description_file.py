@@ -13,8 +13,9 @@ from tests.support.systemd import Machine
 def with_keys(text: str, keys: Mapping[str, Any]) -> str:
     """Return the text with the keys merged into it. None removes a key."""
     editor, result = YAML(), io.StringIO()
+    editor.version = 1, 1  # `setup` reads this version, in which the string `on` needs quotes.
     editor.dump(patched(editor.load(text), keys), result)
-    return result.getvalue()
+    return result.getvalue().removeprefix("%YAML 1.1\n---\n")
 
 
 def set_keys(machine: Machine, keys: Mapping[str, Any], directory: str = "/patroni-setup") -> None:
