@@ -59,7 +59,9 @@ class Target:
         plan, passwords = self._link.linked(plan, base)
         self.warnings += self._link.warnings
         self.state = self._advanced(base, plan, passwords)
-        if base is not None:
+        # A change that the directory's copy has, but no member, can be withdrawn.
+        keeps_backups = self.installed is not None and not guards.loses_backups(self.installed, self.state)
+        if base is not None and not keeps_backups:
             guards.check_repository(self.description, base, self.state)
 
     @property
@@ -104,36 +106,42 @@ class Target:
 
     def _check_current(self, installed: State) -> None:
         """Refuse a description that would undo a change which another copy of the directory has applied."""
-        description, contents, plan = self.description, self._contents, installed.plan
+        description, contents = self.description, self._contents
         last = self.applied[-1] if self.applied else {}
-        revision = max(plan.description_revision, last.get("revision", 0))
-        insist = f"If you mean to go back, set revision to {max(revision, description.keys.revision) + 1}"
-        if description.keys.revision < revision:
+        own, revision = description.keys.revision, max(installed.plan.description_revision, last.get("revision", 0))
+        remedy = f"{guards.OUTDATED}. If you mean to go back, set revision to {max(revision, own) + 1}"
+        if own < revision:
             problem = f"This file is outdated, because the cluster has revision {revision}"
-            description.refuse("revision", f"{problem}. {guards.OUTDATED}. {insist}")
-        is_imported = not self.applied or stored_contents.FORMER_PLAN in contents.replaced
-        is_known = description.data == last or plan.description_revision > 0
-        if is_imported and not is_known and self._lacks_change(installed):
-            raise SetupError(
-                f"{contents.directory} lacks a change that the members have installed. Use the current setup "
-                f"directory, or describe the cluster in a new one with: {patronictl('setup import')}"
-            )
-        seen = contents.cached.seen if contents.cached else ()
+            description.refuse("revision", f"{problem}. {remedy}")
+        if description.data != last:
+            self._check_former_format(installed)
+        undone = ", ".join(history.undone_keys(description.data, self.applied))
+        if not undone:
+            return
         # The commands raise the revision. That proves nothing if they have never met the applied description.
-        is_uninformed = history.digest(description.data) in seen and history.digest(last) not in seen
-        undone = history.undone_keys(description.data, self.applied)
-        if undone and (description.keys.revision == revision or is_uninformed):
-            problem = f"This file may be outdated, because it undoes the last change of {', '.join(undone)}"
-            description.refuse("revision", f"{problem}. {guards.OUTDATED}. {insist}")
+        seen = contents.cached.seen if contents.cached else ()
+        knows_last, is_from_command = history.digest(last) in seen, history.digest(description.data) in seen
+        if own == revision or (is_from_command and not knows_last):
+            problem = f"This file may be outdated, because it undoes the last change of {undone}"
+            description.refuse("revision", f"{problem}. {remedy}")
+        if not knows_last:
+            self.warnings.append(f"{FILE} undoes the last change of {undone}.")
 
-    def _lacks_change(self, installed: State) -> bool:
-        """Judge a directory of an earlier release. A copy from git lacks the files that have secrets."""
+    def _check_former_format(self, installed: State) -> None:
+        """Refuse an outdated directory of an earlier release. A copy from git lacks the files that have secrets."""
         contents, data, keys = self._contents, self.description.data, self.description.keys
+        is_converted = not self.applied or stored_contents.FORMER_PLAN in contents.replaced
+        if not is_converted or installed.plan.description_revision > 0:
+            return
         lacks_section = any(name in installed.secrets and key not in data for name, key in _SECTIONS.items())
         etcd_files = {name for name in installed.secrets if name.startswith("etcd")}
         lacks_file = lacks_section or not etcd_files <= plans.supplied_secrets(keys).keys()
         is_behind = contents.known is not None and not revisions.includes(contents.known, installed.plan)
-        return is_behind or (lacks_file and contents.cached is None)
+        if is_behind or (lacks_file and contents.cached is None):
+            raise SetupError(
+                f"{contents.directory} lacks a change that the members have installed. Use the current setup "
+                f"directory, or describe the cluster in a new one with: {patronictl('setup import')}"
+            )
 
     def _supplied_secret(self, name: str) -> str:
         """Return the members' value of a secret, so that an outdated copy of it cannot replace a newer one."""

@@ -165,9 +165,26 @@ def test_the_commands_of_an_outdated_original_do_not_make_it_current(machines: M
         machines.target(DIRECTORY)
 
 
+def test_a_checkout_whose_commands_have_outrun_the_revision_is_warned(machines: Machines) -> None:
+    run("add-clients", "all")
+    machines.apply(DIRECTORY)
+    for size in ("5", "6"):
+        run("set-pooler", "--pool-size", size, "--directory", str(JOB))
+    assert machines.target(JOB).warnings == ["cluster.yml undoes the last change of clients."]
+
+
+def test_a_change_of_the_repository_can_be_withdrawn_before_apply(machines: Machines) -> None:
+    old = read("db1")
+    run("set-repository", "/other", "--force")
+    pull(JOB, DIRECTORY)
+    state = machines.apply(DIRECTORY)
+    assert (state.plan.repository, state.secrets) == (old.plan.repository, old.secrets)
+
+
 def test_a_command_may_undo_the_previous_one(machines: Machines) -> None:
     for command in ("set-pooler", "remove-pooler"):
         run(command)
+        assert machines.target(DIRECTORY).warnings == []
         assert bool(machines.apply(DIRECTORY).plan.pooler) == (command == "set-pooler")
 
 
