@@ -56,7 +56,9 @@ def write_with_all_features(release: str, dcs: str) -> None:
     create = f"{' '.join(CREATE)} {ETCD if dcs == 'etcd' else f'--dcs {dcs}'} {since('1.4.0', '--pooler')}"
     if dcs != "etcd":
         create += since("1.4.0", " --witness small=192.0.2.20")
-    commands = [create, "add-member db4=192.0.2.14", "remove-member db2", since("1.2.0", "change-passwords")]
+    leaving = "db2" if release != "1.1.0" else "db5"  # That release could not remove a server of etcd.
+    commands = [create, "add-member db4=192.0.2.14", "add-member db5=192.0.2.15", f"remove-member {leaving}"]
+    commands += [since("1.2.0", "change-passwords")]
     commands += [since("1.2.0", f"set-repository {S3}")]  # Its key remains in secrets/.
     commands += [since("1.2.0", "set-repository /backup --passphrase-file word --force")]
     run_released(release, *filter(None, commands))
