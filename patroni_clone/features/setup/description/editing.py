@@ -141,7 +141,8 @@ def _content_lines(text: str) -> tuple[list[_Line], str]:
     """Return the lines with content, and the comments after the last one.
 
     The editor would attach a line of comment to the value above it, and delete the two together."""
-    scalars: list[Any] = [token for token in yaml.scan(text, secret_names.LOADER) if token.id == "<scalar>"]
+    tokens: list[Any] = list(yaml.scan(text, secret_names.LOADER))
+    scalars = [token for token in tokens if token.id == "<scalar>"]
     in_values = {number for token in scalars for number in range(token.start_mark.line, token.end_mark.line)}
     lines, above = [], ""
     for number, line in enumerate(text.removesuffix("\n").split("\n")):
