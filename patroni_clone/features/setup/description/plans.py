@@ -82,7 +82,7 @@ def provisional(description: Description, known: Plan | None) -> Plan:
     `known` may be outdated. It contributes only the IP addresses, because a lost machine's name may not resolve."""
     if known is None:
         return to_plan(description, None)
-    plan = replace(_new_plan(description), members=known.members, witness=known.witness)
+    plan = replace(_new_plan(description), witness=known.witness).with_members(known.members)
     roles = Roles(**asdict(description.keys.roles))
     return to_plan(description, replace(plan, roles=roles, recoveries=max(plan.recoveries, known.recoveries)))
 

@@ -36,6 +36,7 @@ class Machines:
 
     def target(self, directory: Path, *skip: str, force: bool = False) -> Target:
         stored = contents.require(directory)
+        stored.check()
         asked = (machine for machine in stored.machines() if machine.name not in skip)
         reports = {m: Report(holdings=self.holdings.get(m.name), empty=m.name not in self.holdings) for m in asked}
         return Target(stored, Held(reports, {}, Login(), request), skip, force=force)
@@ -273,3 +274,10 @@ def test_a_copy_from_git_that_lacks_a_file_with_a_secret_is_refused(lacking: str
     describe(JOB, **{lacking: {"urls": described()["etcd"]["urls"]} if lacking == "etcd" else None})
     with pytest.raises(SetupError, match="lacks a change that the members have installed"):
         machines.target(JOB)
+
+
+@pytest.mark.parametrize("dcs", ["raft", "new-etcd"])
+def test_local_settings_pass_the_first_check_in_the_directory_that_has_created_the_cluster(dcs: str) -> None:
+    run(*CREATE, "--dcs", dcs)
+    describe(local={"tags": {"a": 1}})
+    assert "tags" in Machines().apply(DIRECTORY).secrets["settings"]
