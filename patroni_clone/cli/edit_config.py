@@ -32,7 +32,7 @@ from ..domain.cluster import Cluster, ClusterConfig
 from ..domain.dynamic import Dynamic
 from ..domain.parameter import Catalogue
 from ..domain.timing import NOTHING_SET
-from ..domain.values import patched
+from ..domain.values import patched, with_value
 from .overrides import warn_of_overrides
 from .selection import name_cluster
 from .session import ClusterConnection, Session
@@ -221,7 +221,7 @@ def apply_changes(config: Mapping[str, Any], changes: Changes, *, force: bool = 
         result = patched(result, _read_file(changes.apply, merged=True, force=force))
     settings = [*changes.settings, *(f"{'.'.join(_PARAMETERS)}.{p}" for p in changes.parameters)]
     for setting in settings:
-        result = _with_value(result, *_parse_setting(setting))
+        result = with_value(result, *_parse_setting(setting))
     return result
 
 
@@ -244,20 +244,6 @@ def _parse_setting(text: str) -> tuple[tuple[str, ...], Any]:
     if is_parameter and unquoted and parsed is not None and not isinstance(parsed, bool) and str(parsed) != value:
         return parts, value  # YAML would alter the value, as it cuts `a #b` at the comment.
     return parts, parsed
-
-
-def _with_value(config: Mapping[str, Any], path: tuple[str, ...], value: Any) -> dict[str, Any]:
-    """Return a copy with the value set at the path. None removes the key, and any parents that become empty."""
-    head, *rest = path
-    result = dict(config)
-    if rest:
-        below = config.get(head)
-        value = _with_value(below if isinstance(below, Mapping) else {}, tuple(rest), value) or None
-    if value is None:
-        result.pop(head, None)
-    else:
-        result[head] = value
-    return result
 
 
 # ---------------------------------------------------------------- editor

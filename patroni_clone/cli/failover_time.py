@@ -3,7 +3,7 @@
 A *choice* is one of the presets in `domain.failover_time`, which also computes the steps from one to another. Timers
 are *short* if `ttl` is lower than Patroni allows, so they are set only while no member runs Patroni."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import reduce
@@ -32,12 +32,14 @@ change, and the second applies the change at its end."""
 _POLL_SECONDS = 0.3
 _RETRY_ADVICE = "The current settings are safe. Run the command again"
 
+Warn = Callable[[str], None]
+
 
 def show(session: Session, name: str | None, group: int | None) -> None:
     """Print the failover time, the settings that determine it, and what follows from them."""
     dcs = session.connect_to_own_group(name, group)
     cluster = dcs.read()
-    config = _config_of(dcs, cluster)
+    config = config_of(dcs, cluster)
     click.echo(_describe(config))
     _show_effects(dcs, cluster, config)
     choice = failover_time.choice_of(config)
@@ -55,12 +57,11 @@ def change(session: Session, name: str | None, group: int | None, seconds: int, 
     """Write the settings step by step, and wait for the members after each step. Raises ClickException."""
     dcs = session.connect_to_own_group(name, group)
     cluster = dcs.read()
-    config, wanted = _config_of(dcs, cluster), failover_time.CHOICES[seconds]
+    config, wanted = config_of(dcs, cluster), failover_time.CHOICES[seconds]
     timing, former_timeouts = Dynamic(wanted).timing, client_timeouts.libpq(Dynamic(config).timing)
     click.echo(_describe(config))
     if timing.short and failover_time.steps(config, seconds, for_faults=False):  # The timers or failsafe mode change.
-        _check_members(dcs, cluster)
-        _check_local_settings(session.config, timing)
+        check_short_timers(dcs, cluster, timing, _warn)
     steps = failover_time.steps(config, seconds)
     if not steps:
         click.echo("Not changed")
@@ -70,18 +71,42 @@ def change(session: Session, name: str | None, group: int | None, seconds: int, 
         name_group(dcs)
         if not click.confirm(f"Change the failover time of cluster {dcs.name} to {seconds} seconds?"):
             return
-    for step in steps:
-        if timing.short and step is not steps[0]:
-            _check_members(dcs, dcs.read())  # A member may have joined meanwhile.
-        previous, config = config, _write(dcs, config, step)
-        click.echo(f"Set {_settings(config)}")
-        # The last step needs a wait only if it changes `ttl`.
-        if step is not steps[-1] or Dynamic(previous).timing.ttl != timing.ttl:
-            _wait_for_members(dcs, loop_seconds(cluster), require_all=timing.short)
+    config = write_steps(dcs, cluster, config, steps, _warn, lambda written: click.echo(f"Set {_settings(written)}"))
     click.echo(_describe(config))
     _show_effects(dcs, dcs.read(), config)
     if client_timeouts.libpq(timing) != former_timeouts:
         click.echo("These timeouts have changed. Update them in the clients, and in each copy of pg_service.conf.")
+
+
+def _warn(text: str) -> None:
+    click.echo(f"Warning: {text}", err=True)
+
+
+def check_short_timers(dcs: ClusterConnection, cluster: Cluster, timing: Timing, warn: Warn) -> None:
+    """Raise ClickException unless the members can work with these short timers."""
+    _check_members(dcs, cluster, warn)
+    _check_local_settings(dcs.session.config, timing, warn)
+
+
+def write_steps(
+    dcs: ClusterConnection,
+    cluster: Cluster,
+    config: Mapping[str, Any],
+    steps: Sequence[Mapping[str, object]],
+    warn: Warn,
+    on_write: Callable[[Mapping[str, Any]], None] = lambda _config: None,
+) -> Mapping[str, Any]:
+    """Write each step, wait for the members where that is needed, and return the result. Raises ClickException."""
+    timing = Dynamic(reduce(_apply_step, steps, config)).timing
+    for step in steps:
+        if timing.short and step is not steps[0]:
+            _check_members(dcs, dcs.read(), warn)  # A member may have joined meanwhile.
+        previous, config = config, _write(dcs, config, step)
+        on_write(config)
+        # The last step needs a wait only if it changes `ttl`.
+        if step is not steps[-1] or Dynamic(previous).timing.ttl != timing.ttl:
+            _wait_for_members(dcs, loop_seconds(cluster), require_all=timing.short)
+    return config
 
 
 def _show_effects(dcs: ClusterConnection, cluster: Cluster, config: Mapping[str, Any]) -> None:
@@ -115,7 +140,7 @@ def _show_changes(before: Mapping[str, Any], after: Mapping[str, Any]) -> None:
         click.echo(f"  {path}: {change}")
 
 
-def _config_of(dcs: ClusterConnection, cluster: Cluster) -> Mapping[str, Any]:
+def config_of(dcs: ClusterConnection, cluster: Cluster) -> Mapping[str, Any]:
     if cluster.config is None:
         raise click.ClickException(f"The config key does not exist in the cluster {dcs.name}")
     if not cluster.config.valid:
@@ -146,7 +171,7 @@ def _status(dcs: ClusterConnection, member: Member) -> MemberStatus:
     return status
 
 
-def _check_members(dcs: ClusterConnection, cluster: Cluster) -> None:
+def _check_members(dcs: ClusterConnection, cluster: Cluster, warn: Warn) -> None:
     """Raise ClickException unless the cluster has a leader and every running member is known to run patroni_clone."""
     if cluster.unlocked:
         raise click.ClickException("The cluster has no leader. Shorten the failover time when it has one again")
@@ -165,10 +190,10 @@ def _check_members(dcs: ClusterConnection, cluster: Cluster) -> None:
             )
     running = {slot_name(member.name) for member in cluster.members}
     if down := sorted(set(cluster.status.retain_slots or ()) - running):
-        click.echo(f"Warning: do not start Patroni on the members that are down: {', '.join(down)}", err=True)
+        warn(f"do not start Patroni on the members that are down: {', '.join(down)}")
 
 
-def _check_local_settings(config: Mapping[str, Any], timing: Timing) -> None:
+def _check_local_settings(config: Mapping[str, Any], timing: Timing, warn: Warn) -> None:
     """Check this configuration file for settings that defeat a short `ttl`. Other members probably share them."""
     margin = parse_int(lookup(config, "watchdog.safety_margin"))
     default_timeout = WatchdogSettings.read({}, timing).timeout
@@ -178,10 +203,9 @@ def _check_local_settings(config: Mapping[str, Any], timing: Timing) -> None:
             "lock. Remove the setting on all members, reload them, and try again"
         )
     if "consul" in config:
-        click.echo(
-            "Warning: a failover takes 20 seconds or more unless session_ttl_min of the Consul servers is at most "
-            f"{timing.ttl / 2:g} seconds",
-            err=True,
+        warn(
+            "a failover takes 20 seconds or more unless session_ttl_min of the Consul servers is at most "
+            f"{timing.ttl / 2:g} seconds"
         )
 
 

@@ -16,7 +16,7 @@ from typing import Any
 
 from .dynamic import Dynamic
 from .timing import FAST_MINIMA, minima
-from .values import lookup, parse_bool
+from .values import lookup
 
 _FOR_FAULTS: Mapping[str, Any] = {
     "crash_failover_after": 10000,
@@ -125,17 +125,27 @@ def steps(config: Mapping[str, Any], seconds: int, *, for_faults: bool = True) -
     removes a setting. Without `for_faults`, only the timers and failsafe mode change."""
     settings = {key: value for key, value in CHOICES[seconds].items() if key not in _OPTIONAL}
     optional = change_for_faults(config, seconds) | change_for_replay(config, seconds) if for_faults else {}
+    if choice_of(config) == seconds and minima(config) is minima(settings):
+        return [optional] if optional else []  # The timers are already those of the choice.
+    return [*_intermediate_step(config, settings), {**settings, **optional}]
+
+
+def steps_between(config: Mapping[str, Any], wanted: Mapping[str, Any]) -> list[Mapping[str, object]]:
+    """Like `steps`, but lead to any dynamic configuration."""
+    failsafe = {"failsafe_mode": True} if Dynamic(wanted).failsafe_mode else {}
+    timers = {key: wanted[key] for key in CHOICES[30] if key in wanted}
+    first = _intermediate_step(config, {**timers, **failsafe})
+    return [*first, {**dict.fromkeys(key for step in (config, *first) for key in step), **wanted}]
+
+
+def _intermediate_step(config: Mapping[str, Any], settings: Mapping[str, Any]) -> list[Mapping[str, object]]:
+    """Return the change that must precede the timers in `settings`, or nothing if they can be written at once."""
     old, new = Dynamic(config).timing, Dynamic(settings).timing
-    fast = minima(config) is FAST_MINIMA or parse_bool(settings["fast_failover"])
     intermediate = {
         **settings,
         "ttl": max(old.ttl, new.ttl),
         "loop_wait": min(old.loop_wait, new.loop_wait),
         "retry_timeout": min(old.retry_timeout, new.retry_timeout),
-        "fast_failover": bool(fast),
+        "fast_failover": FAST_MINIMA in (minima(config), minima(settings)),
     }
-    if choice_of(config) == seconds and minima(config) is minima(settings):
-        return [optional] if optional else []  # The timers are already those of the choice.
-    last = {**settings, **optional}
-    # One step suffices if the intermediate timers are already the wanted ones.
-    return [last] if Dynamic(intermediate).timing == new else [intermediate, last]
+    return [] if Dynamic(intermediate).timing == new else [intermediate]

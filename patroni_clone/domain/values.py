@@ -383,3 +383,17 @@ def patched(base: Mapping[str, Any], patch: Mapping[str, Any]) -> dict[str, Any]
         elif key not in result or not same_values(old, value):
             result[key] = value
     return result
+
+
+def with_value(config: Mapping[str, Any], path: tuple[str, ...], value: Any) -> dict[str, Any]:
+    """Return a copy with the value set at the path. None removes the key, and any parents that become empty."""
+    head, *rest = path
+    result = dict(config)
+    if rest:
+        below = config.get(head)
+        value = with_value(below if isinstance(below, Mapping) else {}, tuple(rest), value) or None
+    if value is None:
+        result.pop(head, None)
+    else:
+        result[head] = value
+    return result
