@@ -19,6 +19,7 @@ lazy from .apply import command as applying
 lazy from .apply import recovery, steps
 lazy from .apply.ssh import Login
 lazy from .bundle import read as read_bundle
+lazy from .differences import importing
 lazy from .installing import installer, job
 lazy from .plan import Plan, VirtualIp, parse_member, parse_virtual_ip
 lazy from .planning import creation, follow, members, passwords, pooler, rebuild, renewal, rollout, sites, virtual_ip
@@ -73,7 +74,8 @@ option_force_bundle = click.option(
     is_flag=True,
     help="Proceed despite these problems: cluster.yml or the bundle undoes a change made from another copy of the "
     "setup directory; the server to be copied has different collation versions or unreadable files; this machine lacks "
-    "software; a setting fails on this machine; restarting the witness leaves raft without a majority.",
+    "software; a setting fails on this machine; restarting the witness leaves raft without a majority; a major "
+    "upgrade, restore or swap is in progress.",
 )
 option_no_keepalived = click.option(
     "--no-keepalived", is_flag=True, help="Leave the virtual IP address to another program, such as vip-manager."
@@ -93,6 +95,13 @@ _pooler_options = combined(
         help="Let each PgBouncer open this many server connections per user and database. The default is what "
         "max_connections allows, or 20 in transaction mode.",
     ),
+)
+_login_options = combined(
+    click.option("--ssh-user", metavar="NAME", help="Log in as this user instead of the one that ssh would choose."),
+    click.option(
+        "--ssh-config", type=click.Path(exists=True, dir_okay=False), help="Use this file instead of ~/.ssh/config."
+    ),
+    click.option("--sudo", is_flag=True, help="Become root with sudo, which must not ask for a password."),
 )
 _options_for_bundles = combined(option_directory, option_dry_run)
 _options_for_certificates = combined(option_days, _options_for_bundles)
@@ -252,16 +261,22 @@ def create(directory: Path, **given: Any) -> None:
 
 
 @_setup.command("apply", help="Bring all machines in line with cluster.yml, through SSH.")
-@click.option("--ssh-user", metavar="NAME", help="Log in as this user instead of the one that ssh would choose.")
-@click.option(
-    "--ssh-config", type=click.Path(exists=True, dir_okay=False), help="Use this file instead of ~/.ssh/config."
-)
-@click.option("--sudo", is_flag=True, help="Become root with sudo, which must not ask for a password.")
+@_login_options
 @_skip_option("Leave out this member, which is down. This can be repeated.")
 @click.option("--ca-distributed", is_flag=True, help="Switch to a new CA without asking whether all clients trust it.")
 @click.option("--restart-etcd", is_flag=True, help="Also restart the members' etcd servers, one at a time.")
 @click.option(
     "--new-cluster", is_flag=True, help="Create the cluster again on empty machines, after all its machines were lost."
+)
+@click.option(
+    "--overwrite",
+    multiple=True,
+    metavar="KEY",
+    help="Give this key or section the value of cluster.yml, although it was changed in the cluster. KEY begins with "
+    "dynamic or local. This option can be repeated.",
+)
+@click.option(
+    "--exit-code", is_flag=True, help="Exit with 3 if changes are pending, and with 4 if there is only drift."
 )
 @_directory_option("--data-dir", "Keep the data of new members here (default: the same path as on the other members).")
 @option_bin_dir
@@ -274,7 +289,26 @@ def apply(directory: Path, ssh_user: str | None, ssh_config: str | None, sudo: b
     for name in ("data_dir", "bin_dir", "config_dir"):
         if options[name] is not None and not os.path.isabs(options[name]):
             raise click.UsageError(f"--{name.replace('_', '-')} must be an absolute path, because all machines use it")
+    for key in options["overwrite"]:
+        if key.partition(".")[0] not in ("dynamic", "local"):
+            raise click.UsageError(f"--overwrite {key}: the key must begin with dynamic or local, as in the dry run")
     applying.apply(directory, Login(ssh_user, ssh_config, sudo), applying.Options(**options))
+
+
+@_setup.command(
+    "import",
+    help="Write cluster.yml from a running cluster, or copy the drift of its dynamic configuration into that file."
+    "\n\nFor a new directory, ADDRESS names any member (default: this machine).",
+)
+@click.argument("address", required=False)
+@_login_options
+@_skip_option("Leave out this member, which is down. This can be repeated.")
+@option_cluster
+@option_config_dir
+@option_timeout
+@_options_for_bundles
+def import_cluster(directory: Path, ssh_user: str | None, ssh_config: str | None, sudo: bool, **options: Any) -> None:
+    importing.run(directory, Login(ssh_user, ssh_config, sudo), importing.Options(**options))
 
 
 @_setup.command("apply-step", hidden=True, help="Run one step of apply on this machine.")

@@ -203,8 +203,8 @@ def daemon(plan: Plan, member: Member, layout: Layout, secrets: Collection[str])
     return config
 
 
-def _bootstrap(plan: Plan, layout: Layout, worker_count: Any) -> dict[str, Any]:
-    """Return the section with which a founding member creates the cluster."""
+def dynamic_settings(plan: Plan, worker_count: Any = None) -> dict[str, Any]:
+    """Return the dynamic configuration of a new cluster, without `standby_cluster`."""
     parameters: dict[str, Any] = dict(plan.follow.parameters) if plan.follow else {}
     if worker_count and not (plan.other_site and plan.pending_follow):  # Both sites need the same value.
         parameters["max_worker_processes"] = max(int(worker_count), int(parameters.get("max_worker_processes", 0)))
@@ -215,19 +215,25 @@ def _bootstrap(plan: Plan, layout: Layout, worker_count: Any) -> dict[str, Any]:
         "basebackup": {"checkpoint": "fast"},  # In strict mode, commits may be waiting for the new standby.
         **({"parameters": parameters} if parameters else {}),
     }
+    settings = {
+        **for_new_cluster(plan.failover_time),
+        **replication_settings(plan),
+        "warm_cache": True,
+        "postgresql": postgresql_section,
+    }
+    if plan.repository is not None:  # It also keeps empty machines from running initdb while backups exist.
+        settings["backup"] = {"every": "1d"}
+    return settings
+
+
+def _bootstrap(plan: Plan, layout: Layout, worker_count: Any) -> dict[str, Any]:
+    """Return the section with which a founding member creates the cluster."""
     section: dict[str, Any] = {
-        "dcs": {
-            **for_new_cluster(plan.failover_time),
-            **replication_settings(plan),
-            "warm_cache": True,
-            "postgresql": postgresql_section,
-        },
+        "dcs": dynamic_settings(plan, worker_count),
         "initdb": [{"encoding": "UTF8"}, "data-checksums"],
     }
     if plan.locale:  # It also determines the lc_* parameters, which initdb would take from the environment.
         section["initdb"].append({"locale": locale_names.effective(plan.locale)})
-    if plan.repository is not None:  # It also keeps empty machines from running initdb while backups exist.
-        section["dcs"]["backup"] = {"every": "1d"}
     if plan.pending_follow:
         section["dcs"]["standby_cluster"] = _standby_cluster(plan.pending_follow, layout)
     return section

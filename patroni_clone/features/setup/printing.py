@@ -4,7 +4,9 @@ import re
 import shutil
 import sys
 import textwrap
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from contextvars import ContextVar
 from typing import Literal, get_args
 
 import click
@@ -32,6 +34,31 @@ def say(text: str = "") -> None:
     if sys.stdout.isatty():
         text = "\n".join(map(_wrap, text.split("\n")))
     click.echo(text)
+
+
+class _Collection(Struct, frozen=True):
+    warnings: list[str]
+    is_silent: bool
+
+
+_COLLECTION = ContextVar[_Collection | None]("collection", default=None)
+
+
+@contextmanager
+def collecting(warnings: list[str], *, silent: bool = False) -> Iterator[None]:
+    """Add each warning in the block to a list, without its final period. With `silent`, it is not printed."""
+    with _COLLECTION.set(_Collection(warnings, silent)):
+        yield
+
+
+def warn(text: str, *, once: bool = False) -> None:
+    """Print a warning, and collect it for the report of `apply`. With `once`, a collected one is not repeated."""
+    collection, entry = _COLLECTION.get() or _Collection([], False), text.removesuffix(".")
+    is_known = entry in collection.warnings
+    if not is_known:
+        collection.warnings.append(entry)
+    if not collection.is_silent and not (once and is_known):
+        say(f"Warning: {text}")
 
 
 def _wrap(line: str) -> str:

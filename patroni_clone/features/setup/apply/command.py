@@ -14,6 +14,9 @@ from ....cli.progress import notice_on_interrupt
 from ....domain.advice import patronictl
 from .. import certificates, clients, locale_names, printing, readers
 from ..configuration import step_label
+from ..differences import dynamic, member_file
+from ..differences.dcs_steps import Edit
+from ..differences.review import Review
 from ..installing import company_certificate
 from ..plan import Member, Plan, SetupError
 from ..planning import contents, follow, own_certificate, rollout
@@ -26,6 +29,7 @@ from .outcome import Outcome
 from .ssh import Login
 from .target import Target
 
+_PENDING, _DRIFT = 3, 4  # These are the exit statuses of `--exit-code`.
 _INTERRUPTED = "A machine that is being changed finishes its step. Repeat the command to do the remaining steps."
 _HBA_BYPASSED = (
     "On the members' machines, a password suffices for every role, although pg_hba in cluster.yml demands more. To "
@@ -52,16 +56,21 @@ class Options:
     dry_run: bool
     new_cluster: bool
     output: str
+    overwrite: tuple[str, ...] = ()
+    exit_code: bool = False
 
 
 def apply(directory: Path, login: Login, options: Options) -> None:
     """Bring all machines in line with the description, through all steps of a new CA or raft password."""
     outcome = Outcome()
     with outcome.printed(options.output, dry_run=options.dry_run):
-        _apply(directory, login, options, outcome)
+        status = _apply(directory, login, options, outcome)
+    if status:
+        raise click.exceptions.Exit(status)
 
 
-def _apply(directory: Path, login: Login, options: Options, outcome: Outcome) -> None:
+def _apply(directory: Path, login: Login, options: Options, outcome: Outcome) -> int:
+    """Return the exit status."""
     stored = contents.require(directory)
     keys = stored.description.keys
     outcome.cluster = keys.cluster
@@ -91,19 +100,44 @@ def _apply(directory: Path, login: Login, options: Options, outcome: Outcome) ->
         _refuse_if_any(holder.errors)
         target = Target(stored, holder, options.skip, force=options.force)
         own_certificate.check_other_site(directory, target.state.plan)
-        _install(target, directory, login, options, outcome)
+        first_round = _Round(target, directory, login, options, outcome, first=True)
+        first_round.check()
+        review = Review(target, first_round.reports, first_round.run_step, options.overwrite, force=options.force)
+        try:
+            is_pending = _preview(first_round, review, options)
+            if not options.dry_run:
+                first_round.confirm_losses(of_dynamic=review.irreversible)
+                login.remember(directory)
+                is_pending = not _install(target, first_round, review)
+        finally:
+            outcome.differences = review.entries
+            outcome.changes_dynamic = review.changes_dynamic if options.dry_run else review.has_written
+    return _exit_status(review, is_pending=is_pending) if options.exit_code else 0
 
 
-def _install(target: Target, directory: Path, login: Login, options: Options, outcome: Outcome) -> None:
-    last_round = _Round(target, directory, login, options, outcome, first=True)
-    last_round.check()
-    last_round.show_plan()
+def _exit_status(review: Review, *, is_pending: bool) -> int:
+    """Return the status for `--exit-code`. Raises SetupError if it is not known."""
+    if is_pending:
+        return _PENDING
+    if review.problem:
+        raise SetupError(f"It is not known whether the dynamic configuration matches the file. {review.problem}")
+    return _DRIFT if review.has_drift else 0
+
+
+def _preview(first_round: _Round, review: Review, options: Options) -> bool:
+    """Print the differences and the plan, and return True if anything is to change. Raises SetupError."""
+    review.compare(machines_change=first_round.changes_machines)
+    first_round.show_plan()
     if options.dry_run:
-        last_round.record_plan()
+        first_round.record_plan()
+    review.check(machines_change=first_round.changes_machines)
+    if options.dry_run:
         printing.say("\nThis was a dry run. Nothing was changed.")
-        return
-    last_round.confirm_losses()
-    login.remember(directory)
+    return first_round.changes_machines or review.has_changes
+
+
+def _install(target: Target, last_round: _Round, review: Review) -> bool:
+    """Make the changes. Return False if those of the dynamic configuration must wait for a restore."""
     last_round.carry_out()
     source = last_round.plan.pending_follow  # The later rounds remove the source from the plan.
     for _ in range(2):  # A change of the certificate has up to two further steps.
@@ -112,10 +146,12 @@ def _install(target: Target, directory: Path, login: Login, options: Options, ou
     while step_label(last_round.plan):  # A new CA, a new raft password or a first copy has steps left.
         last_round.take_next_step()
         last_round = last_round.run_another()
-    target.record_success()
+    if is_complete := review.write(awaits_restore=last_round.awaits_restore):
+        target.record_success()  # Before the write, this would turn the changes into drift.
     last_round.show_result()
     if source and source.system_identifier:  # The source is an existing server, and not the other site.
         follow.add_promotion_step(last_round.plan)
+    return is_complete
 
 
 def _refuse_if_any(obstacles: Mapping[Member, str], *, begun: bool = False) -> None:
@@ -145,11 +181,11 @@ class _Round:
         self._cas = (certificates.ca_identity(target.state.ca), *self.plan.former_cas)
         self._members = list(self._bundles)
         self._data_dir = options.data_dir
-        self._reports: dict[Member, Report] = {}
+        self.reports: dict[Member, Report] = {}
         self._former: dict[Member, Report] = {}  # These are the reports of the machines that leave the cluster.
         self._dry_run_output: dict[Member, list[str]] = {}
         """The output of each machine's dry run."""
-        self._awaits_restore = False  # The members stay empty until the operator restores a backup.
+        self.awaits_restore = False  # The members stay empty until the operator restores a backup.
         # A certificate of the operator's own CA is introduced in the steps trust, switch and forget, one per round.
         # With --skip, the previous CA is not forgotten, because a skipped member may still present its certificate.
         self.last_certificate_step: company_certificate.Step = "switch" if options.skip else "forget"
@@ -177,13 +213,24 @@ class _Round:
             certificate_step=self.certificate_step,
             setup_directory=readers.option_for(self._directory),
             staying=tuple(member.name for member in self.plan.members),
+            overwrite=tuple(key for key in options.overwrite if key.startswith(member_file.KEY)),
+            first_parameters=dynamic.first_parameters(self._target.description.data),
         )
+
+    @property
+    def changes_machines(self) -> bool:
+        has_steps = self.plan.ca_step or self.plan.raft_step
+        return bool(has_steps or self._former or any(report.pending for report in self.reports.values()))
+
+    def run_step(self, member: Member, step: Step, edit: Edit | None) -> Report:
+        """Run a step for the dynamic configuration, whose report has everything that the operator must see."""
+        return self._login.run(member, step, replace(self._request(member), bundle=None, edit=edit), lambda _: None)
 
     # ---------------------------------------------------------------- checking
 
     def check(self) -> None:
         """Check the machines one at a time, because ssh may ask questions. Raises SetupError."""
-        self._reports = reports = {member: self._ask(member, "check") for member in self._members}
+        self.reports = reports = {member: self._ask(member, "check") for member in self._members}
         data_dirs = {report.data_dir for report in reports.values() if report.installed and not report.witness}
         if not self._data_dir and len(data_dirs) == 1 and any(data_dirs):  # New members get the others' --data-dir.
             self._data_dir = data_dirs.pop()
@@ -209,7 +256,7 @@ class _Round:
 
         Only a *founder* may run initdb, and the plan of an existing cluster may have none left. With `--new-cluster`,
         `__init__` has made all members founders in `plan`, which then differs from `_described_plan`."""
-        occupied = {member: report for member, report in self._reports.items() if not report.empty}
+        occupied = {member: report for member, report in self.reports.items() if not report.empty}
         if not self._options.skip and all(map(self.plan.is_witness, occupied)):  # No member is installed.
             link.check_new_cluster(self._described_plan)
         if self.plan.witness and list(occupied) == [self.plan.witness] and not self._options.skip:
@@ -227,7 +274,7 @@ class _Round:
 
     def _adopt_locale(self) -> None:
         """Give a new cluster its first member's locale if `create` has left that open, and check the members again."""
-        reports = self._reports
+        reports = self.reports
         is_new = all(report.empty for report in reports.values()) and not self._options.new_cluster
         members = [member for member in self.plan.members if member in reports]
         if self.plan.locale == locale_names.AUTO and is_new and members and (name := reports[members[0]].locale):
@@ -242,7 +289,7 @@ class _Round:
 
     def _reset_witness(self, witness: Member) -> None:
         """Plan a new DCS if only the witness has survived, because its server has the keys of the lost cluster."""
-        report = self._reports[witness]
+        report = self.reports[witness]
         if not report.witness:  # The check has failed.
             self._refuse_if_any({witness: report.error})
         if not self._options.new_cluster:
@@ -251,7 +298,7 @@ class _Round:
                 f"{self.plan.cluster} are lost and stay switched off, {self._new_cluster_advice()}"
             )
         self._change_plan(replace(self.plan, recoveries=self.plan.recoveries + 1))
-        self._reports[witness] = self._ask(witness, "check")
+        self.reports[witness] = self._ask(witness, "check")
 
     def _check_former_are_gone(self) -> None:
         """Refuse a new cluster while a former machine is reachable, because the cluster may still run there."""
@@ -266,14 +313,21 @@ class _Round:
     def _ask(self, member: Member, step: Step) -> Report:
         printing.say(f"Checking {_label(member)} ...")
         self._dry_run_output[member] = []
-        return self._login.run(member, step, self._request(member), self._dry_run_output[member].append)
+        report = self._login.run(member, step, self._request(member), self._dry_run_output[member].append)
+        if not self._is_first_round:  # `show_plan` has the warnings of the first round.
+            self._warn(member, report)
+        return report
+
+    def _warn(self, member: Member, report: Report) -> None:
+        for warning in self._outcome.add_warnings(member, report.warnings):
+            printing.say(f"Warning: {member.name}: {warning}.")
 
     def _refuse_if_any(self, obstacles: Mapping[Member, str]) -> None:
         _refuse_if_any(obstacles, begun=not self._is_first_round)
 
     def show_plan(self) -> None:
-        pending = order.pending_in_order(self._reports)
-        if pending or self._former or self.plan.ca_step or self.plan.raft_step:
+        pending = order.pending_in_order(self.reports)
+        if self.changes_machines:
             printing.say(f"\nThe plan for {self.plan.cluster}:")
         elif self._options.dry_run:
             printing.say("\nThe checked machines are up to date.")
@@ -284,7 +338,7 @@ class _Round:
                 f"  {_label(member)}: {'leaves the cluster; keep it switched off' if report.error else action}"
             )
         for member in pending:
-            report = self._reports[member]
+            report = self.reports[member]
             action = "update" if report.running else "update and start" if report.installed else "install and start"
             role = "witness" if report.witness else "leader" if report.leader else "member"
             printing.say(f"  {_label(member)}: {action} the {role}")
@@ -295,22 +349,18 @@ class _Round:
         if self.plan.ca_step or self.plan.raft_step:
             printing.say("  All members then take the remaining steps to the new CA or raft password.")
         if self._options.new_cluster and self.plan.follow:
-            printing.say(f"Warning: {_NO_COPY.format(self.plan.follow.host)}.")
-        for member, report in self._reports.items():
-            for warning in report.warnings:
-                printing.say(f"Warning: {member.name}: {warning}.")
-            self._outcome.of(member).warnings += report.warnings
+            printing.warn(f"{_NO_COPY.format(self.plan.follow.host)}.")
+        for member, report in self.reports.items():
+            self._warn(member, report)
         settings = validation.bundled(self._target.state.secrets)
         if own_rules.are_bypassed(settings, self.plan):
-            self._outcome.warnings.append(f"{_HBA_BYPASSED}: {patronictl('setup enforce-hba')}")
-            printing.say(f"Warning: {self._outcome.warnings[-1]}")
+            printing.warn(f"{_HBA_BYPASSED}: {patronictl('setup enforce-hba')}")
         for warning in (*self._target.warnings, *own_rules.pooler_warnings(settings, self.plan)):
-            self._outcome.warnings.append(warning)
-            printing.say(f"Warning: {warning}")
+            printing.warn(warning)
 
-    def confirm_losses(self) -> None:
+    def confirm_losses(self, *, of_dynamic: bool) -> None:
         """Ask an operator at a terminal before an irreversible change. Raises SetupError."""
-        irreversible = any(report.irreversible for report in self._reports.values())
+        irreversible = of_dynamic or any(report.irreversible for report in self.reports.values())
         attended = sys.stdin.isatty() and not self._options.force and self._options.output == "pretty"
         question = f"These effects cannot be undone. Apply the changes to the cluster {self.plan.cluster}?"
         if irreversible and attended and not click.confirm(question):
@@ -320,12 +370,12 @@ class _Round:
         """Add the changes that a dry run has found to the outcome."""
         for member in (member for member, report in self._former.items() if not report.error):
             self._outcome.add_change(member, "stop")
-        for member, report in self._reports.items():
+        for member, report in self.reports.items():
             if report.pending or self.plan.ca_step or self.plan.raft_step:
                 self._record_installation(member)
 
     def _record_installation(self, member: Member) -> None:
-        action = "update" if self._reports[member].installed else "install"
+        action = "update" if self.reports[member].installed else "install"
         self._outcome.add_change(member, action, self._dry_run_output[member])
 
     # ---------------------------------------------------------------- changing
@@ -337,16 +387,16 @@ class _Round:
             if not self._former[member].error:
                 self._outcome.add_change(member, "stop")
                 self._run(member, "stop-former", f"Stopping {_label(member)}")
-        outdated = order.pending_in_order(self._reports)
-        not_ready = [member for member, report in self._reports.items() if not (report.pending or report.ready)]
+        outdated = order.pending_in_order(self.reports)
+        not_ready = [member for member, report in self.reports.items() if not (report.pending or report.ready)]
         reports = {}
         for number, member in enumerate(outdated, 1):
             self._record_installation(member)
             reports[member] = self._run(member, "install", f"[{number}/{len(outdated)}] Installing on {_label(member)}")
         for member in [*not_ready, *(member for member in outdated if reports[member].pending)]:
             reports[member] = self._run(member, "wait", f"Waiting for {_label(member)}")
-        self._awaits_restore = any(report.pending for report in reports.values())
-        if all(report.empty for report in self._reports.values()) and not self.plan.follow:
+        self.awaits_restore = any(report.pending for report in reports.values())
+        if all(report.empty for report in self.reports.values()) and not self.plan.follow:
             self._create_extension(reports)
 
     def run_another(self) -> _Round:
@@ -365,6 +415,7 @@ class _Round:
     def _run(self, member: Member, step: Step, heading: str) -> Report:
         printing.say(f"\n{heading}")
         report = self._login.run(member, step, self._request(member), lambda line: printing.say(f"  {line}"))
+        self._outcome.add_warnings(member, report.warnings)  # The step has printed them.
         for each in report.next_steps:
             if each.phase != "install":  # This command installs the other bundles itself.
                 printing.add_step(each.phase, each.text, *each.lines, note=each.note)
@@ -395,7 +446,7 @@ class _Round:
         rollout.announce_step(self._directory, next_plan, self.plan)
 
     def show_result(self) -> None:
-        paused = [member for member, report in self._reports.items() if report.paused]
+        paused = [member for member, report in self.reports.items() if report.paused]
         still_paused = bool(paused) and all(self._ask(member, "check").paused for member in paused)
         if skipped := [member.name for member in self.plan.machines if member not in self._members]:
             printing.say(f"\nSkipped: {', '.join(skipped)}.")
@@ -404,7 +455,7 @@ class _Round:
             printing.say(f"\nAll members of {self.plan.cluster} are up to date.")
         if still_paused:
             status = patronictl("status")
-            printing.say(f"Warning: the cluster is still paused, so it has no automatic failover. See: {status}")
-        if not self._awaits_restore and not all(report.installed for report in self._reports.values()):
+            printing.warn(f"the cluster is still paused, so it has no automatic failover. See: {status}")
+        if not self.awaits_restore and not all(report.installed for report in self.reports.values()):
             ca, root = self._directory / "ca.pem", own_certificate.company_root(self._directory)
             clients.show_connection(self.plan, ca, self._directory / "secrets" / "pgpass", root)

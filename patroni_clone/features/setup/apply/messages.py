@@ -1,19 +1,24 @@
 """What `apply` sends to a step on standard input, and what the step reports in its output."""
 
-from typing import Literal
+from typing import Any, Literal
 
 import click
 import msgspec
-from msgspec import Struct
+from msgspec import Struct, field
 
 from ..bundle import Bundle
+from ..differences.comparison import Difference
+from ..differences.dcs_steps import Edit, Reading
 from ..installing import company_certificate
 from ..ledger import Holdings
 from ..plan import Plan
 from ..printing import NextStep
 from ..readers import UNKNOWN_DIRECTORY
 
-Step = Literal["read", "hold", "check", "install", "wait", "confirm", "check-former", "stop-former", "create-extension"]
+Step = Literal[
+    "read", "hold", "check", "install", "wait", "confirm", "check-former", "stop-former", "create-extension",
+    "read-dynamic", "check-dynamic", "write-dynamic", "identify",
+]  # fmt: skip
 
 NEEDS_ROOT = "The installation needs root. Add --sudo, or --ssh-user root"
 REPORT_PREFIX = "patronictl-report: "
@@ -40,6 +45,12 @@ class Request(Struct, frozen=True, kw_only=True):
     """The operator's `--directory`, for the commands in messages. It is empty for the default directory."""
     staying: tuple[str, ...] = ()
     """The names of the members that remain in the cluster, in the order in which they were added."""
+    overwrite: tuple[str, ...] = ()
+    """The keys and sections in which the description replaces the member's edits."""
+    first_parameters: dict[str, Any] = field(default_factory=dict)
+    """The parameters with which a new cluster starts, so that it needs no restart for them."""
+    edit: Edit | None = None
+    """The input of `check-dynamic` and `write-dynamic`."""
 
 
 class Report(Struct, frozen=True, kw_only=True):
@@ -86,6 +97,10 @@ class Report(Struct, frozen=True, kw_only=True):
     """The result of `read` and `hold` on an installed machine."""
     is_locked: bool = False
     """Another command holds the machine."""
+    differences: tuple[Difference, ...] = ()
+    """Those of the member's patroni.yml. They may contain secrets."""
+    reading: Reading | None = None
+    """The result of `read-dynamic`."""
 
 
 def send(report: Report) -> None:

@@ -11,6 +11,7 @@ import msgspec
 
 from ....cli.table import dump_document
 from .. import printing
+from ..differences.listing import Entry
 from ..plan import Member
 
 _FILE = re.compile(r"Would (create|update|protect|remove) (/.*?)(?: \(mode \d+\))?")
@@ -32,12 +33,25 @@ class Outcome:
     def __init__(self) -> None:
         self.cluster = ""
         self.warnings: list[str] = []
+        self.differences: list[Entry] = []
+        self.changes_dynamic = False
         self._machines: dict[Member, _Machine] = {}
 
     def of(self, member: Member) -> _Machine:
         """Return a machine's entry, and create it if it is missing."""
         key = Member(member.name, member.host, member.ip)
         return self._machines.setdefault(key, _Machine(member.name, member.host))
+
+    @property
+    def changed(self) -> bool:
+        return self.changes_dynamic or any(each.changed for each in self._machines.values())
+
+    def add_warnings(self, member: Member, warnings: Iterable[str]) -> list[str]:
+        """Add a machine's warnings, and return those that are new."""
+        known = self.of(member).warnings
+        new = [warning for warning in dict.fromkeys(warnings) if warning not in known]
+        known += new
+        return new
 
     def add_change(self, member: Member, action: str, dry_run_output: Iterable[str] = ()) -> None:
         entry = self.of(member)
@@ -50,19 +64,21 @@ class Outcome:
     def printed(self, output: str, *, dry_run: bool) -> Iterator[None]:
         """Send the usual text to standard error, and print the document afterwards, also if the command fails."""
         if output == "pretty":
-            yield
+            with printing.collecting(self.warnings):
+                yield
             return
         failure = None
         try:
-            with redirect_stdout(sys.stderr):
+            with redirect_stdout(sys.stderr), printing.collecting(self.warnings):
                 yield
         except click.ClickException as error:
             failure = error
         document = {
             "cluster": self.cluster or None,
             "dry_run": dry_run,
-            "changed": any(each.changed for each in self._machines.values()),
+            "changed": self.changed,
             "members": [asdict(each) for each in self._machines.values()],
+            "differences": msgspec.to_builtins(self.differences),
             "warnings": self.warnings,
             "next_steps": msgspec.to_builtins(printing.take_steps(click.get_current_context(silent=True))),
             "error": failure and failure.message,

@@ -15,6 +15,7 @@ import sys
 import threading
 from collections.abc import Callable
 from contextlib import redirect_stdout
+from pathlib import Path
 
 import click
 import msgspec
@@ -27,6 +28,8 @@ from ....domain.timing import Deadline
 from ....domain.values import is_true, lookup
 from .. import bundle, printing, readers
 from ..bundle import Bundle
+from ..differences import dcs_steps
+from ..differences.comparison import Difference
 from ..host import installed_locales, machine, running, service
 from ..installing import buffercache, checks, company_certificate, installer, pgbackrest_file, receipt, trust
 from ..installing.etcd_servers import EtcdServers
@@ -35,11 +38,14 @@ from ..installing.services import daemon, witness
 from ..plan import DAEMON, UNITS, Member, NeedsOtherMembers, NeedsOtherSite, SetupError
 from ..planning import rollout
 from ..record import Record
+from ..record import installed as installed_record
 from . import holding
 from .exclusion import exclusive
 from .holding import record_of
 from .messages import NEEDS_ROOT, Report, Request, send
 from .order import departing, successor
+
+_SILENT_STEPS = ("check", "check-dynamic", "write-dynamic")  # `apply` prints their warnings itself.
 
 
 class _Output(io.TextIOWrapper):
@@ -62,7 +68,12 @@ def main(step: str) -> None:
         raise SetupError("The request is not from this version of `patronictl setup apply`") from None
     for number in (signal.SIGINT, signal.SIGHUP, signal.SIGPIPE):
         signal.signal(number, signal.SIG_IGN)
-    with open(1, "wb", closefd=False) as stream, redirect_stdout(_Output(stream, "utf-8", "replace")):
+    warnings: list[str] = []
+    with (
+        open(1, "wb", closefd=False) as stream,
+        redirect_stdout(_Output(stream, "utf-8", "replace")),
+        printing.collecting(warnings, silent=step in _SILENT_STEPS),
+    ):
         try:
             if os.geteuid() != 0:
                 raise SetupError(NEEDS_ROOT)
@@ -70,8 +81,8 @@ def main(step: str) -> None:
             report = run(request)
         except click.ClickException as error:
             report = Report(error=error.message)
-        report = replace(report, next_steps=printing.take_steps(click.get_current_context(silent=True)))
-        send(report)
+        next_steps = printing.take_steps(click.get_current_context(silent=True))
+        send(replace(report, warnings=(*report.warnings, *warnings), next_steps=next_steps))
 
 
 def _bundle(request: Request) -> Bundle:
@@ -106,6 +117,8 @@ def _install_options(request: Request, installed: Record | None, warn: Callable[
         settle=False,
         certificate_step=request.certificate_step,
         warn=warn,
+        overwrite=request.overwrite,
+        first_parameters=request.first_parameters,
     )
 
 
@@ -121,15 +134,17 @@ def _check(request: Request) -> Report:
         report = Report(pending=True, empty=not record) if record is None or joins else _describe(request, record)
         report = replace(report, witness=wanted.is_witness, locale="" if record else installed_locales.default())
         warnings, irreversible = list(report.warnings), threading.Event()
-        options = dataclasses.replace(_install_options(request, record, warnings.append), on_loss=irreversible.set)
+        differences: list[Difference] = []
+        options = _install_options(request, record, warnings.append)
+        options = dataclasses.replace(options, on_loss=irreversible.set, on_differences=differences.extend)
         try:
             changes_files = installer.install(_bundle(request), options, dry_run=True)
+            report = replace(report, pending=report.pending or changes_files)
         except SetupError as error:
             report = replace(report, needs_other_site=isinstance(error, NeedsOtherSite))
-            return replace(report, pending=True, error=error.message, needs_others=isinstance(error, NeedsOtherMembers))
-    return replace(
-        report, pending=report.pending or changes_files, warnings=tuple(warnings), irreversible=irreversible.is_set()
-    )
+            needs_others = isinstance(error, NeedsOtherMembers)
+            report = replace(report, pending=True, error=error.message, needs_others=needs_others)
+    return replace(report, warnings=tuple(warnings), irreversible=irreversible.is_set(), differences=tuple(differences))
 
 
 def _describe(request: Request, record: Record) -> Report:
@@ -265,6 +280,37 @@ def _confirm(request: Request) -> Report:
     return Report()
 
 
+# ---------------------------------------------------------------- the dynamic configuration, and `import`
+
+
+def _member_record(request: Request) -> Record:
+    record = record_of(request)
+    if record is None or record.is_witness:
+        raise SetupError("It is not installed as a member")
+    return record
+
+
+def _identify(request: Request) -> Report:
+    """Report this machine's plan to `import`, which knows at most the name of the cluster."""
+    return Report(installed=installed_record(Path(request.config_dir), request.cluster or None).plan)
+
+
+def _read_dynamic(request: Request) -> Report:
+    return Report(reading=dcs_steps.read(_member_record(request)))
+
+
+def _check_dynamic(request: Request) -> Report:
+    assert request.edit is not None
+    return Report(irreversible=dcs_steps.check(_member_record(request), request.edit))
+
+
+def _write_dynamic(request: Request) -> Report:
+    assert request.edit is not None
+    with exclusive(request):
+        dcs_steps.write(_member_record(request), request.edit, force=request.force)
+    return Report()
+
+
 # ---------------------------------------------------------------- former members
 
 
@@ -327,4 +373,8 @@ _STEPS: dict[str, Callable[[Request], Report]] = {
     "check-former": _check_former,
     "stop-former": _stop_former,
     "create-extension": _create_extension,
+    "identify": _identify,
+    "read-dynamic": _read_dynamic,
+    "check-dynamic": _check_dynamic,
+    "write-dynamic": _write_dynamic,
 }

@@ -171,7 +171,7 @@ class Target:
         except SetupError as error:
             if self.installed is None:  # The CA's key would be lost.
                 raise
-            printing.say(f"Warning: {contents.directory} was not updated: {error.message}.")
+            printing.warn(f"{contents.directory} was not updated: {error.message}.")
         else:
             setup_directory.show_import(contents)
             self._contents = Contents(

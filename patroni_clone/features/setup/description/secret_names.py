@@ -5,7 +5,7 @@ The file writes `!secret NAME` as a YAML tag. In the parsed data, such a *refere
 import itertools
 import json
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
 import yaml
@@ -96,14 +96,17 @@ def is_literal_secret(path: str, value: object) -> bool:
     return is_secret_option or redacted(value, inner) != value
 
 
-def extracted(data: Mapping[str, Any], known: Mapping[str, str]) -> tuple[dict[str, Any], dict[str, str]]:
+def extracted(
+    data: Mapping[str, Any], known: Mapping[str, str], paths: Collection[str] = ()
+) -> tuple[dict[str, Any], dict[str, str]]:
     """Return the data with references in place of its secrets, and those secrets by name.
 
-    A name of the `known` secrets is used again only for the same content."""
+    A name of the `known` secrets is used again only for the same content. Any value at one of the `paths` counts as a
+    secret."""
     found: dict[str, str] = {}
 
     def extract(path: str, value: Any) -> Any:
-        if not is_literal_secret(path, value):
+        if not (is_literal_secret(path, value) or (path in paths and value is not None)):
             return value
         content, last_keys = f"{value}\n", "-".join(path.split(".")[-2:])
         stem = re.sub(r"[^A-Za-z0-9_-]+", "-", last_keys)[:80].strip("-_")

@@ -5,7 +5,6 @@ import pwd
 import re
 from pathlib import Path
 
-import click
 from msgspec.structs import replace
 
 from ....domain.advice import patronictl
@@ -14,7 +13,7 @@ from ..bundle import Bundle
 from ..changes import entries
 from ..configuration import Layout
 from ..host import installed_locales, machine, sizing
-from ..plan import SetupError
+from ..plan import Plan, SetupError
 from ..record import HOW_TO_ERASE, Record, all_records, check_other_clusters, directory_of, read_record
 from ..settings import own_rules, validation
 from . import pgbackrest_file, wal_volume
@@ -83,7 +82,7 @@ def _check_locale(name: str, *, founds: bool, force: bool) -> None:
     """Refuse a machine without the cluster's locale, because its server would admit no login."""
     problem = installed_locales.problem(name)
     if problem and force:
-        click.echo(f"Warning: {problem}.")
+        printing.warn(f"{problem}.")
     elif problem:
         choice = "If the cluster does not exist yet, repeat your `patronictl setup create` with --locale and --force"
         raise SetupError(f"{problem}. {choice}" if founds else problem)
@@ -108,13 +107,13 @@ def _choose_postgresql(bundle: Bundle, bin_dir: str | None, user: pwd.struct_pas
     found_bin_dir, installed = machine.find_postgresql(bin_dir or plan.bin_dir, wanted)
     # Other programs than the last backup's are tolerated if the operator names them, or the cluster has had them.
     if backup_versions and installed != wanted and (bin_dir or installed in (*backup_versions, plan.version)):
-        click.echo(
-            f"Warning: the last backup is of PostgreSQL {wanted}, but {found_bin_dir} has only {installed}. To restore "
+        printing.warn(
+            f"the last backup is of PostgreSQL {wanted}, but {found_bin_dir} has only {installed}. To restore "
             f"that backup, install PostgreSQL {wanted} on all machines, and restart the daemons."
         )
         return found_bin_dir, wanted
     if bin_dir and not live and installed > wanted > 0:  # The operator chooses a newer version.
-        click.echo(f"Warning: the first machine had PostgreSQL {wanted}. All other members now need {installed} too.")
+        printing.warn(f"the first machine had PostgreSQL {wanted}. All other members now need {installed} too.")
         return found_bin_dir, installed
     if wanted not in (0, installed):
         pgbackrest_file.check(bundle, None, user)  # An unreadable repository may hide an upgrade.
@@ -236,14 +235,15 @@ def _check_update(before: Record, after: Record, data_dir: str | None, bin_dir: 
             "empty machine, with: "
             f"{patronictl('setup replace-member', operands=[f'{before.name}=NEW_ADDRESS'])}"
         )
-    if old.failover_time != new.failover_time:
-        printing.add_step(
-            "afterwards",
-            "If the cluster exists, also run:",
-            patronictl("failover-time", "--set", str(new.failover_time)),
-        )
     if new.locale and old.locale != new.locale:
-        click.echo("Warning: if the cluster exists, its databases keep their locale.")
+        printing.warn("if the cluster exists, its databases keep their locale.")
+
+
+def advise_dynamic_changes(old: Plan, new: Plan) -> None:
+    """Name the commands that change an existing cluster after `install`. `apply` makes these changes itself."""
+    if old.failover_time != new.failover_time:
+        command = patronictl("failover-time", "--set", str(new.failover_time))
+        printing.add_step("afterwards", "If the cluster exists, also run:", command)
     if old.replication != new.replication:
         wanted = configuration.replication_settings(new)
         wanted.setdefault("synchronous_mode_strict", False)

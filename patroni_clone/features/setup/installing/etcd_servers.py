@@ -112,7 +112,7 @@ class EtcdServers:
             return
         if needing_dns := _names_from_dns(self._plan, read_or_empty("/etc/hosts")):
             lines = "".join(f"\n  {server.ip} {server.host}" for server in needing_dns)
-            click.echo(f"Warning: etcd needs DNS, whose outage can demote the primary. Add to /etc/hosts:{lines}")
+            printing.warn(f"etcd needs DNS, whose outage can demote the primary. Add to /etc/hosts:{lines}")
         if not self._is_running():
             self._configure(alone=alone)
             if not start:

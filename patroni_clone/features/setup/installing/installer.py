@@ -11,7 +11,7 @@ from pathlib import Path
 import click
 from msgspec import structs
 
-from .. import certificates, clients, fence
+from .. import certificates, clients, fence, printing
 from ..bundle import Bundle, encode, generated_secrets, repository_secrets
 from ..changes import Action, Changes, read_text
 from ..host import machine, service
@@ -40,6 +40,8 @@ def install(bundle: Bundle, options: InstallOptions, *, dry_run: bool = False) -
     before, record = checks.check_machine(
         bundle, options.config_dir, options.data_dir, options.bin_dir, user, force=options.force
     )
+    if before is not None and options.settle:
+        checks.advise_dynamic_changes(before.plan, record.plan)
     layout = company_certificate.after_step(bundle, record.layout, options.certificate_step)
     job = _observe(Job(bundle, before, structs.replace(record, layout=layout), user, **vars(options)))
     changes = Changes()
@@ -144,7 +146,7 @@ def _add_secrets(changes: Changes, job: Job) -> None:
         if name in overwrite or is_renamed:  # A supplied secret gets a new name with each new value.
             changes.file(layout.secret(name), content, 0o600, job.own)
         elif changes.secret(layout.secret(name), content, job.own) != content:
-            click.echo(f"Warning: {layout.secret(name)} differs from the bundle's, and is kept.")
+            printing.warn(f"{layout.secret(name)} differs from the bundle's, and is kept.")
     if not bundle.is_witness:
         superuser = changes.content(layout.secret("superuser")) or ""
         passwords = clients.password_file(superuser, bundle.plan.roles.superuser)

@@ -2,14 +2,15 @@
 
 import os
 import pwd
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, field
 from functools import cached_property
+from typing import Any
 
-import click
-
+from .. import printing
 from ..bundle import Bundle
 from ..changes import UNCHANGED, Owner
+from ..differences.comparison import Difference
 from ..host.machine import CONFIG_DIR
 from ..record import Record
 from . import company_certificate
@@ -34,9 +35,15 @@ class InstallOptions:
     settle: bool = True
     """The installation waits until the member is ready. Otherwise the caller does."""
     certificate_step: company_certificate.Step = "switch"
-    warn: Callable[[str], None] = lambda text: click.echo(f"Warning: {text}.")
+    warn: Callable[[str], None] = lambda text: printing.warn(f"{text}.")
     on_loss: Callable[[], None] = lambda: None
     """Is called after each warning about an irreversible effect."""
+    on_differences: Callable[[Iterable[Difference]], None] = lambda _found: None
+    """Takes the differences of an installed member's patroni.yml."""
+    overwrite: tuple[str, ...] = ()
+    """The keys and sections of the description in which the member's edits are discarded."""
+    first_parameters: Mapping[str, Any] = field(default_factory=dict)
+    """These are added to the dynamic configuration with which a new founder would create the cluster."""
 
 
 @dataclass(frozen=True)

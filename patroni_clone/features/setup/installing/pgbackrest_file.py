@@ -203,7 +203,7 @@ def check(bundle: Bundle, before: Record | None, user: pwd.struct_passwd) -> Non
             problem or _directory_problem(path, user) or _listing_problem(program, bundle, repository, user, number)
         )
     if problem and before is None and not bundle.member.founder:
-        click.echo(f"Warning: {problem}. Until then, this member cannot archive WAL if it becomes the primary.")
+        printing.warn(f"{problem}. Until then, this member cannot archive WAL if it becomes the primary.")
     elif problem:
         raise SetupError(f"{problem}, and repeat the command")
 

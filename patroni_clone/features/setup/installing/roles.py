@@ -15,7 +15,7 @@ from ....domain.advice import patronictl
 from ....domain.values import identifier, lookup
 from ....postgresql.configuration.roles import SILENCE, literal
 from ....postgresql.server.connection import SAFE_OPTIONS
-from .. import probes
+from .. import printing, probes
 from ..bundle import Bundle
 from ..changes import Action, read_text, temporary_file
 from ..configuration import ROLES, Layout
@@ -79,8 +79,8 @@ def warn_of_outdated_passwords(record: Record, ca: str) -> None:
             link = verified_link(primaries[0], str(layout.verifying(layout.ca)))
             log_in(plan, role, read_text(layout.secret(purpose)) or "", link).close()
         except psycopg2.Error as error:
-            click.echo(
-                f"Warning: {role} cannot log in with the password that {record.name} has: "
+            printing.warn(
+                f"{role} cannot log in with the password that {record.name} has: "
                 f"{' '.join(str(error).split())}. If {record.name} has missed a change of the passwords, do not "
                 f"install these bundles. Run this command on {primaries[0].name} instead.\n"
             )
@@ -148,7 +148,7 @@ def _update_pooler(bundle: Bundle, before: Record, member: Member, user: pwd.str
                 cursor.execute(f"COPY (SELECT {_AUTH_FILE_TEXT}) TO %s CSV DELIMITER %s QUOTE %s", (path, "\1", "\2"))
             admin.execute("RELOAD")
     except psycopg2.Error, SetupError:
-        click.echo(f"Warning: the pooler of {member.name} may refuse logins until that member has its bundle.")
+        printing.warn(f"the pooler of {member.name} may refuse logins until that member has its bundle.")
 
 
 def _alter_roles(connection: Any, bundle: Bundle) -> None:

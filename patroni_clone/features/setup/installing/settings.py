@@ -1,6 +1,6 @@
 """Applies a bundle's settings to a member's patroni.yml, and reports what the operator must know about the result."""
 
-from collections.abc import Mapping
+from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
 from msgspec.structs import replace
@@ -12,6 +12,8 @@ from ....system.reload_result import reload_daemon
 from .. import configuration
 from ..bundle import Bundle
 from ..changes import read_text
+from ..differences import member_file
+from ..differences.comparison import Difference
 from ..host import running, service
 from ..plan import SetupError
 from ..record import Record, parse_config
@@ -46,13 +48,15 @@ def previous_config(before: Record, current: Mapping[str, Any]) -> dict[str, Any
     return founding.as_installed(config, current)
 
 
-def updated_config(bundle: Bundle, before: Record, record: Record, current: Mapping[str, Any]) -> dict[str, Any]:
+def updated_config(
+    bundle: Bundle, before: Record, record: Record, current: Mapping[str, Any], overwrite: Collection[str] = ()
+) -> dict[str, Any]:
     """Return the member's patroni.yml, `current`, as it must be after this bundle, with the operator's edits kept.
 
     The file has three layers: the values generated from the plan, the shared settings, and this member's edits.
     `before` records the installed plan, and `record` the new one. Two three-way merges follow each other:
     1. From the old plan to the new one, both with the old settings. A changed value, except a list, replaces an edit.
-    2. From the old settings to the new ones. An edit takes precedence."""
+    2. From the old settings to the new ones. An edit takes precedence, except in the keys of `overwrite`."""
     # `own_rules_first` decides the order of pg_hba. Only step 2 can reorder rules, so step 1 keeps the old value.
     in_old_order = replace(record.plan, own_rules_first=before.plan.own_rules_first)
     planned = merging.combine(record.config(), _installed_settings(before), in_old_order)
@@ -63,10 +67,28 @@ def updated_config(bundle: Bundle, before: Record, record: Record, current: Mapp
     if in_old_order != record.plan and record.plan.own_rules_first and lookup(_wanted(bundle), "postgresql.pg_hba"):
         rules = lookup(config, "postgresql.pg_hba")
         config, planned = (own_rules.with_narrowed_rules(each, rules, record.plan) for each in (config, planned))
-    return merging.update(config, planned, new_config(bundle, record)) or {}
+    wanted = new_config(bundle, record)
+    return member_file.without_edits(merging.update(config, planned, wanted) or {}, wanted, overwrite)
 
 
-def check(bundle: Bundle, before: Record | None, record: Record) -> list[str]:
+def differences(
+    bundle: Bundle, before: Record | None, record: Record, overwrite: Collection[str]
+) -> Iterator[Difference]:
+    """Yield the differences of an installed member's patroni.yml. Raises SetupError."""
+    text = read_text(record.layout.config_file)
+    if before is None or text is None:
+        return
+    current = parse_config(text, record.layout.config_file)
+    versions = member_file.Versions(
+        wanted=new_config(bundle, record),
+        applied=previous_config(before, current),
+        actual=current,
+        merged=updated_config(bundle, before, record, current, overwrite),
+    )
+    yield from member_file.differences(record.name, versions, _wanted(bundle))
+
+
+def check(bundle: Bundle, before: Record | None, record: Record, overwrite: Collection[str] = ()) -> list[str]:
     """Check the settings on this machine, and return the warnings, which name the member's edits. Raises SetupError."""
     layout, wanted, warnings = record.layout, _wanted(bundle), []
     if wanted and (before is None or wanted != _installed_settings(before)):
@@ -75,7 +97,7 @@ def check(bundle: Bundle, before: Record | None, record: Record) -> list[str]:
     if before is None or text is None:
         return warnings
     current = parse_config(text, layout.config_file)
-    config = updated_config(bundle, before, record, current)
+    config = updated_config(bundle, before, record, current, overwrite)
     if edits := ", ".join(merging.edits(config, new_config(bundle, record), wanted)):
         warnings.append(
             f"A new or replaced member would lack these edits of {layout.config_file}: {edits}. Add what all "

@@ -52,12 +52,13 @@ def check(job: Job) -> None:
 
     A problem that the member already has is only a warning, because the bundle may repair something else."""
     bundle, before, layout = job.bundle, job.before, job.record.layout
-    if before and bundle.secrets.get("settings", "") == (read_text(layout.secret("settings")) or ""):
+    is_same = bundle.secrets.get("settings", "") == (read_text(layout.secret("settings")) or "")
+    if before and is_same and not job.overwrite:
         return  # the shared settings has not changed.
     old_config, new_config = job.record.config(), settings.new_config(bundle, job.record)
     if before and (content := read_text(layout.config_file)):
         old_config = parse_config(content, layout.config_file)
-        new_config = settings.updated_config(bundle, before, job.record, old_config)
+        new_config = settings.updated_config(bundle, before, job.record, old_config, job.overwrite)
     dynamic = dynamic_config(job)
     if _variants(new_config, dynamic) == _variants(old_config, dynamic if before else {}):
         return

@@ -30,6 +30,7 @@ from ..changes import entries, read_text
 from ..description import editing, plans, reading, secret_names
 from ..description.keys import FILE, REMOVED
 from ..description.reading import Description
+from ..differences import dynamic
 from ..plan import Member, Plan, SetupError
 from ..settings import validation
 from ..state import Pair, State
@@ -247,7 +248,10 @@ def local_settings(directory: Path) -> dict[str, Any]:
 
 
 def check_sections(description: Description, plan: Plan, secrets: Mapping[str, str]) -> None:
-    """Check `local` and `pgbackrest`, including the values that are among the `secrets`. Raises SetupError."""
+    """Check `local` and `pgbackrest`, including the values that are among the `secrets`. Raises SetupError.
+
+    The values of `dynamic` are checked against the cluster, so only its reserved keys are refused here."""
+    dynamic.check_reserved(description)
     local = replace(description.local, data=secret_names.partly_resolved(description.local.data, secrets))
     unknown = secret_names.references(local.data)
     try:

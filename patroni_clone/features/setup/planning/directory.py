@@ -112,7 +112,7 @@ def write_directory(
     if not quiet:
         local = secret_names.partly_resolved(contents.description.local.data, secrets)
         for warning in own_rules.pooler_warnings(local, plan):
-            printing.say(f"Warning: {warning}")
+            printing.warn(warning)
     authority, state = Authority.read(directory), None
     if before is None or before.cached is not None:
         state = _next_state(contents, plan, authority, issuance, supplied)

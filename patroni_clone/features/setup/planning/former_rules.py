@@ -38,9 +38,8 @@ def revised_settings(
         printing.say(f"These rules for a former member are removed from {FILE}:{listed}")
         remaining = [rule for rule in rules if rule not in stale] or None
         return yaml.safe_dump(patched(data, {"postgresql": {"pg_hba": remaining}}), sort_keys=False)
-    printing.say(
-        f"Warning: these rules in {FILE} admit the address of a former member. Delete them unless a client needs "
-        f"them:{listed}"
+    printing.warn(
+        f"these rules in {FILE} admit the address of a former member. Delete them unless a client needs them:{listed}"
     )
     return None
 

@@ -17,8 +17,8 @@ def add(changes: Changes, directory: Path, stored: Plan | None, plan: Plan) -> N
     previous, wanted = (_with_timeouts(clients.haproxy(each), present) for each in (stored or plan, plan))
     if present.split() not in ([], previous.split(), wanted.split()):
         changes.file(saved, present, 0o600)
-        printing.say(
-            f"Warning: {path} has been edited, or is from an earlier release. The new file keeps only the values of "
+        printing.warn(
+            f"{path} has been edited, or is from an earlier release. The new file keeps only the values of "
             f"timeout client and timeout server. Repeat any other edits, which you find in {saved.name}."
         )
     changes.file(path, wanted, 0o644)

@@ -6,9 +6,9 @@ from contextlib import suppress
 import click
 
 from .....domain.advice import patronictl
+from .....domain.values import patched
 from ... import clients, configuration, fence, hba, printing, probes
-from ...bundle import Bundle
-from ...changes import UNCHANGED, Action, Changes, Owner, read_text
+from ...changes import UNCHANGED, Action, Changes, read_text
 from ...configuration import Layout
 from ...host import service
 from ...host.running import is_primary
@@ -61,7 +61,7 @@ class Daemon(Service):
         if layout.company_cas is not None:
             changes.file(layout.server_cas, company_certificate.server_cas(bundle, layout), 0o644, job.shared)
         pgbackrest_file.write(changes, bundle, before, layout, job.own)
-        _write_config(changes, bundle, before, job.record, job.shared)
+        _write_config(changes, job)
         if "settings" in bundle.secrets:
             changes.file(layout.secret("settings"), bundle.secrets["settings"], 0o600, UNCHANGED)
         elif before is not None and "settings" in before.secrets:
@@ -86,8 +86,9 @@ class Daemon(Service):
                 requirements.check(job.bundle, layout, job.user, job.warn, force=job.force)
                 sites.check_first_copy(job)
             # `apply` repeats this, because during its dry run the members may not have admitted this address.
-            joining.check(job, job.warn if job.check_source else lambda text: click.echo(f"Warning: {text}."))
-        for warning in settings.check(job.bundle, job.before, job.record):
+            joining.check(job, job.warn if job.check_source else lambda text: printing.warn(f"{text}."))
+        job.on_differences(settings.differences(job.bundle, job.before, job.record, job.overwrite))
+        for warning in settings.check(job.bundle, job.before, job.record, job.overwrite):
             job.warn(warning)
         if job.check_source:
             settings_check.check(job)
@@ -133,16 +134,17 @@ class Daemon(Service):
         return "the daemon is not running"
 
 
-def _write_config(changes: Changes, bundle: Bundle, before: Record | None, record: Record, owner: Owner) -> None:
+def _write_config(changes: Changes, job: Job) -> None:
     """Write patroni.yml, and keep the values that the operator has changed in it.
 
     The previous text is saved if it has the operator's values, or comments or a layout that the new file loses."""
+    bundle, before, record = job.bundle, job.before, job.record
     path, new_config = record.layout.config_file, settings.new_config(bundle, record)
     text = read_text(path)
     if before is not None and text is not None:
         current = parse_config(text, path)
         as_written = settings.previous_config(before, current)
-        new_config = settings.updated_config(bundle, before, record, current)
+        new_config = settings.updated_config(bundle, before, record, current, job.overwrite)
         hba.show_installed(current, new_config, before.plan, record.plan)
         if new_config == current:
             return
@@ -152,7 +154,9 @@ def _write_config(changes: Changes, bundle: Bundle, before: Record | None, recor
             changes.secret(backup, text)
         if hand_edited:
             click.echo(f"Your settings in {path} are kept, but not your comments. {backup.name} has the previous text.")
-    changes.file(path, configuration.as_yaml(new_config), 0o640, owner)
+    elif job.first_parameters and record.member.founder:
+        new_config = patched(new_config, {"bootstrap": {"dcs": {"postgresql": {"parameters": job.first_parameters}}}})
+    changes.file(path, configuration.as_yaml(new_config), 0o640, job.shared)
 
 
 def _reload(job: Job) -> None:

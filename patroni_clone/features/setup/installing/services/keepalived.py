@@ -163,9 +163,7 @@ class Keepalived(Service):
             files[service.UNITS / layout.keepalived_unit] = unit
         for path, text in files.items():
             if os.path.lexists(path) and not is_generated(path):
-                click.echo(
-                    f"Warning: {path} is your own file, and is kept. Check that it suits {address} and the members."
-                )
+                printing.warn(f"{path} is your own file, and is kept. Check that it suits {address} and the members.")
             else:
                 changes.file(path, GENERATED + text, 0o644)
 

@@ -19,10 +19,11 @@ def of_settings(job: Job, read_dynamic: Callable[[Job], Mapping[str, Any]]) -> I
     """Yield the irreversible effects of changed settings. Raises SetupError."""
     before, layout = job.before, job.record.layout
     text = read_text(layout.config_file)
-    if not (before and text) or job.bundle.secrets.get("settings", "") == (read_text(layout.secret("settings")) or ""):
+    is_same = job.bundle.secrets.get("settings", "") == (read_text(layout.secret("settings")) or "")
+    if not (before and text) or (is_same and not job.overwrite):
         return
     old = parse_config(text, layout.config_file)
-    new = settings.updated_config(job.bundle, before, job.record, old)
+    new = settings.updated_config(job.bundle, before, job.record, old, job.overwrite)
     dynamic = usable_dynamic(validate_dynamic(dict(read_dynamic(job))))
     for path, effect in losses(of_member(old, dynamic), of_member(new, dynamic)).items():
         yield f"{path}: {effect}"

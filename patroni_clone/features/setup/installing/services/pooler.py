@@ -77,7 +77,7 @@ class PgBouncer(Service):
 
 def _generate(changes: Changes, path: Path, text: str) -> None:
     if os.path.lexists(path) and not is_generated(path):
-        click.echo(f"Warning: {path} is your own file, and is kept. A new member would not get it.")
+        printing.warn(f"{path} is your own file, and is kept. A new member would not get it.")
     else:
         changes.file(path, GENERATED + text, 0o644)
 
