@@ -50,6 +50,8 @@ def entry(found: Difference, secrets: Mapping[str, str], catalogue: Catalogue) -
 
 def _masked(found: Difference, secrets: Mapping[str, str]) -> list[Any]:
     """Return the three values with the names of the supplied secrets, and with a mask for any other secret."""
+    if found.path[0] not in (dynamic.KEY, member_file.KEY):  # The values are from descriptions, which have no secret.
+        return [found.wanted, found.applied, found.actual]
     references = {content.rstrip("\r\n"): secret_names.reference(name) for name, content in secrets.items()}
     values = [
         secret_names.mapped(each, lambda _, value: references.get(value, value) if isinstance(value, str) else value)
@@ -57,25 +59,14 @@ def _masked(found: Difference, secrets: Mapping[str, str]) -> list[Any]:
     ]
     takes_secret = any(secret_names.name_in(value) for value in values)
     path = ".".join(found.path[1:])
-    is_setting = found.path[0] in (dynamic.KEY, member_file.KEY)
 
     def mask(inner: str, value: Any) -> Any:
         if value is None or secret_names.name_in(value):
-            return value
-        if not is_setting:  # The value is from a description, which has no secret.
             return value
         where = ".".join([path, *(name for name in inner.split(".") if name and not name.isdecimal())])
         return HIDDEN if takes_secret else concealed(value, where)
 
     return [secret_names.mapped(value, mask) for value in values]
-
-
-def without_secrets(text: str, secrets: Mapping[str, str]) -> str:
-    """Return a message that may quote a value with the names of the supplied secrets in place of their content."""
-    for name, content in secrets.items():
-        if content.strip():
-            text = text.replace(content.strip(), secret_names.reference(name))
-    return text
 
 
 def _needs_restart(found: Difference, catalogue: Catalogue) -> bool | None:

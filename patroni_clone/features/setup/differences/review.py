@@ -14,7 +14,7 @@ from .. import printing
 from ..apply.messages import Report, Step
 from ..apply.target import Target
 from ..configuration import dynamic_settings
-from ..description import plans, reading
+from ..description import plans, reading, secret_names
 from ..description.keys import FILE
 from ..plan import Member, SetupError
 from ..planning import contents
@@ -154,7 +154,7 @@ class Review:
         result = validate_edit(before, dynamic.changed(before, found), self._catalogue)
         for finding in (finding for finding in result.findings if finding.kind != "restart"):
             where = where_in(self._target.description.places, f"{dynamic.KEY}.{finding.path}")
-            text = listing.without_secrets(finding.text, self._secrets)
+            text = secret_names.hidden(finding.text, self._target.description.data, self._secrets)
             if finding.blocks_programs if self._force else finding.refused:
                 errors.append(f"\n    {where}{text}")
             else:

@@ -23,9 +23,16 @@ PLAN = Plan("batman", V4, replication="quorum-strict", hides_statements=True)
 OLD_PLAN = replace(PLAN, hides_statements=False)
 CREATED = configuration.dynamic_settings(PLAN)
 OF_1_2_0 = {
-    "ttl": 9, "loop_wait": 1, "retry_timeout": 4, "fast_failover": True, "failsafe_mode": True,
-    "crash_failover_after": 1500, "unable_primary": {"after": 18, "count_switchovers": False},
-    "synchronous_mode": "quorum", "synchronous_mode_strict": True, "postgresql": {"use_pg_rewind": True},
+    "ttl": 9,
+    "loop_wait": 1,
+    "retry_timeout": 4,
+    "fast_failover": True,
+    "failsafe_mode": True,
+    "crash_failover_after": 1500,
+    "unable_primary": {"after": 18, "count_switchovers": False},
+    "synchronous_mode": "quorum",
+    "synchronous_mode_strict": True,
+    "postgresql": {"use_pg_rewind": True},
 }
 
 
