@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, get_args
 
 import msgspec
-from msgspec import Struct
+from msgspec import Struct, field
 from msgspec.structs import replace
 
 from . import certificates, revisions
@@ -29,6 +29,15 @@ class Ledger(Struct, frozen=True, kw_only=True):
     """The state that the last `apply` has begun to install. It has no machine's key."""
     applied: tuple[dict[str, Any], ...] = ()
     """The data of the descriptions that were applied completely, oldest first."""
+    choices: dict[str, Any] = field(default_factory=dict)
+    """The `failover_time` and `replication` that the dynamic configuration has last got. `state` may be ahead of it."""
+
+
+def applied_choices(ledger: Ledger | None, installed: Plan) -> dict[str, Any]:
+    """Return the ledger's choices. Without any, the cluster is assumed to have been created from the installed plan."""
+    if ledger and ledger.choices:
+        return ledger.choices
+    return {"failover_time": installed.failover_time, "replication": installed.replication}
 
 
 class Holdings(Struct, frozen=True, kw_only=True):

@@ -177,7 +177,8 @@ class Target:
             self._contents = Contents(
                 contents.directory, contents.description, state if keeps_copy else None, state.plan
             )
-        self._write_ledger(self.applied)
+        installed = self.installed or self.state
+        self._write_ledger(self.applied, ledger.applied_choices(self.ledger, installed.plan))
         self._link.announce(self.state)
 
     def record_success(self) -> None:
@@ -185,12 +186,14 @@ class Target:
         applied = self.applied
         if applied[-1:] != (self.description.data,):
             applied = (*applied, self.description.data)
-        self._write_ledger(applied[-history.LENGTH :])
+        self._write_ledger(applied[-history.LENGTH :], ledger.applied_choices(None, self.state.plan))
 
-    def _write_ledger(self, applied: tuple[dict[str, Any], ...]) -> None:
+    def _write_ledger(self, applied: tuple[dict[str, Any], ...], choices: dict[str, Any]) -> None:
         state = replace(self.state, pairs={}, seen=())
         if self.ledger is None:
-            self.ledger = Ledger(serial=1, state=state, applied=applied)
-        elif (self.ledger.state, self.ledger.applied) != (state, applied):
-            self.ledger = replace(self.ledger, serial=self.ledger.serial + 1, state=state, applied=applied)
+            self.ledger = Ledger(serial=1, state=state, applied=applied, choices=choices)
+        elif (self.ledger.state, self.ledger.applied, self.ledger.choices) != (state, applied, choices):
+            self.ledger = replace(
+                self.ledger, serial=self.ledger.serial + 1, state=state, applied=applied, choices=choices
+            )
         self._held.store(self.ledger)

@@ -1,6 +1,6 @@
 """Decides what `apply` changes in the dynamic configuration. Nothing here does I/O."""
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
 from msgspec import Struct
@@ -15,6 +15,7 @@ from ....domain.timing import NOTHING_SET
 from ....domain.values import mapping_at, with_value
 from ..description.reading import Description
 from ..description.secret_names import mapped, name_in, resolved
+from ..ledger import Ledger, applied_choices
 from ..plan import SITE_SLOT, Plan
 from . import generated
 from .comparison import Difference, Path, aligned, compare, is_same, overwritten, value_at
@@ -43,20 +44,12 @@ class Described(Struct, frozen=True):
 
 
 def descriptions(
-    data: Mapping[str, Any],
-    history: Sequence[Mapping[str, Any]],
-    plan: Plan,
-    installed: Plan,
-    secrets: Mapping[str, str],
+    data: Mapping[str, Any], plan: Plan, ledger: Ledger | None, installed: Plan, secrets: Mapping[str, str]
 ) -> tuple[Described, Described]:
-    """Return what a description's data and the last of the applied ones in `history` say.
-
-    Without an applied description, the cluster is assumed to have been created from the `installed` plan."""
-    choices: dict[str, Any] = {"failover_time": installed.failover_time, "replication": installed.replication}
-    for each in history:  # A description that omits one of these keys keeps the previous value.
-        choices |= {key: each[key] for key in choices if key in each}
-    wanted, applied = (resolved(each.get(KEY, {}), secrets) for each in (data, history[-1] if history else {}))
-    return Described(plan, wanted), Described(replace(plan, **choices), applied)
+    """Return what a description's data and plan say, and what the last applied description has said."""
+    last = ledger.applied[-1] if ledger and ledger.applied else {}
+    wanted, applied = (resolved(each.get(KEY, {}), secrets) for each in (data, last))
+    return Described(plan, wanted), Described(replace(plan, **applied_choices(ledger, installed)), applied)
 
 
 def check_reserved(description: Description) -> None:

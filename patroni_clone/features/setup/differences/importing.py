@@ -3,10 +3,9 @@
 It changes no machine. Only the dynamic configuration has drift that the file can hold, because an edit of patroni.yml
 belongs to one member."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
 from ....domain.advice import patronictl
 from .. import ledger, printing, readers
@@ -112,7 +111,7 @@ def _describe(machines: _Machines) -> None:
     text, secrets = contents.described(state, applied[-1] if applied else {})
     only_here = {name: content for name, content in secrets.items() if name not in state.all_supplied}
     described = Contents(directory, reading.parse(text, str(directory / FILE)), new_secrets=only_here)
-    result = _with_drift(described, state, state, applied, machines.read_dynamic(found, cluster))
+    result = _with_drift(described, state, state, newest, machines.read_dynamic(found, cluster))
 
     changes, authority = Changes(), Authority.read(directory)
     changes.directory(directory, 0o700)
@@ -132,7 +131,7 @@ def _copy_drift(machines: _Machines, stored: Contents) -> None:
     target = Target(stored, found, machines.options.skip, force=False)  # It refuses an outdated file.
     if target.installed is None:
         raise SetupError(f"No machine has the cluster that {directory} describes. Run: {patronictl('setup apply')}")
-    result = _with_drift(stored, target.state, target.installed, target.applied, machines.read_dynamic(found, cluster))
+    result = _with_drift(stored, target.state, target.installed, target.ledger, machines.read_dynamic(found, cluster))
     if result is stored and not stored.replaced:
         printing.say("The dynamic configuration has no drift to copy.")
         return
@@ -158,11 +157,11 @@ def _write(machines: _Machines, changes: Changes, result: Contents) -> bool:
 
 
 def _with_drift(
-    stored: Contents, state: State, installed: State, history: Sequence[Mapping[str, Any]], actual: Reading
+    stored: Contents, state: State, installed: State, newest: ledger.Ledger | None, actual: Reading
 ) -> Contents:
     """Return the contents with the cluster's values in place of the drift, and print those values."""
     description, known = stored.description, state.all_supplied
-    wanted, applied = dynamic.descriptions(description.data, history, state.plan, installed.plan, known)
+    wanted, applied = dynamic.descriptions(description.data, state.plan, newest, installed.plan, known)
     found = dynamic.differences(wanted, applied, actual.config)
     if keys := ", ".join(each.key for each in found if each.kind == "conflict"):
         printing.warn(f"These keys are not copied, because {FILE} has changed them too: {keys}")

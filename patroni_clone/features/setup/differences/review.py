@@ -40,7 +40,7 @@ class Review:
         self._is_new = all(report.empty for report in members.values())
         data, plan = target.description.data, target.state.plan
         installed = plan if self._is_new or target.installed is None else target.installed.plan
-        self._wanted, self._applied = dynamic.descriptions(data, target.applied, plan, installed, self._secrets)
+        self._wanted, self._applied = dynamic.descriptions(data, plan, target.ledger, installed, self._secrets)
         self._member = max(members, key=lambda each: (members[each].leader, members[each].ready, members[each].running))
         self._reading: Reading | None = None
         self._others: list[Difference] = []

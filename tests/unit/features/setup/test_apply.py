@@ -266,7 +266,7 @@ def test_new_cluster_is_refused_while_a_replaced_machine_is_reachable(ssh: Path,
 
 def test_edited_settings_are_sent_and_only_a_dry_run_keeps_the_bundles(ssh: Path) -> None:
     answer(ssh, STANDBY)
-    ssh.write_text(f"{ssh.read_text()}; /bin/cat >input")
+    ssh.write_text(f'{ssh.read_text()}; case "$*" in *" check") /bin/cat >input;; esac')
     describe(local={"tags": {"a": 1}})
     before = files()
     run("apply", "--dry-run")

@@ -264,3 +264,10 @@ def test_import_describes_a_running_cluster_without_its_secrets(machines: Answer
     assert described(Path("new"))["dynamic"] == parameters(work_mem="8MB", jit="off")
     assert machines.apply("--dry-run", "--directory", "new")["differences"] == []
     assert "already describes batman" in machines.run("import", "192.0.2.12", "--directory", "new", code=1)
+
+
+def test_a_changed_choice_survives_a_failure_of_the_first_apply(machines: AnsweringMachines) -> None:
+    describe(replication="async")
+    machines.answer("write-dynamic", Report(error="Config modification aborted"))
+    machines.apply(code=1)
+    assert kinds(machines.apply("--dry-run", code=3))["dynamic.synchronous_mode"] == "change"
