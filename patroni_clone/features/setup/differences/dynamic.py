@@ -10,7 +10,6 @@ from ....config import schema
 from ....config.backup_section import EXPECTED, known_settings
 from ....config.keys.server import CONTROLLED_AT_START
 from ....config.normalize import normalize
-from ....domain.advice import Text, patronictl
 from ....domain.timing import NOTHING_SET
 from ....domain.values import mapping_at, with_value
 from ..description.reading import Description
@@ -21,16 +20,16 @@ from . import generated
 from .comparison import Difference, Path, aligned, compare, is_same, overwritten, value_at
 
 KEY = "dynamic"
-RESERVED: Mapping[Path, Text] = {
-    ("pause",): patronictl("pause"),
-    ("standby_cluster",): patronictl("demote-cluster"),
-    ("former_source",): patronictl("promote-cluster"),
-    ("pending_reindex",): patronictl("promote-cluster"),
-    (EXPECTED,): patronictl("swap-cluster"),
-    ("backup", "repositories"): patronictl("backup enable"),
-    ("slots", SITE_SLOT): patronictl("setup apply"),
-}
-"""The keys that record the cluster's state, each with a command that sets it. They are never compared or written."""
+RESERVED: tuple[Path, ...] = (
+    ("pause",),
+    ("standby_cluster",),
+    ("former_source",),
+    ("pending_reindex",),
+    (EXPECTED,),
+    ("backup", "repositories"),
+    ("slots", SITE_SLOT),
+)
+"""The keys with which other commands record the cluster's state. They are never compared or written."""
 _TIMERS = [(KEY, name) for name in ("ttl", "loop_wait", "retry_timeout", "fast_failover")]
 _NULL = sentinel("_NULL")  # It stands for null where None would remove the key.
 
@@ -54,11 +53,11 @@ def descriptions(
 
 def check_reserved(description: Description) -> None:
     """Raise SetupError if the description has a reserved key."""
-    for path, command in RESERVED.items():
+    for path in RESERVED:
         parent = value_at(description.dynamic.data, path[:-1])
         if isinstance(parent, Mapping) and path[-1] in parent:
             key = ".".join((KEY, *path))
-            description.refuse(key, f"{key} is a state of the cluster. Remove it, because it is set by: {command}")
+            description.refuse(key, f"{key} is a state of the cluster. Remove it, because other commands set it")
 
 
 def first_parameters(description: Mapping[str, Any]) -> dict[str, Any]:

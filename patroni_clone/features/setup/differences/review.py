@@ -3,6 +3,8 @@
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any
 
+from msgspec.structs import replace
+
 from ....config.backup_section import known_settings
 from ....config.document import where_in
 from ....config.losses import losses
@@ -52,7 +54,10 @@ class Review:
 
     @property
     def entries(self) -> list[listing.Entry]:
-        return [listing.entry(each, self._secrets, self._catalogue) for each in (*self._others, *self._dynamic)]
+        first = dynamic.first_parameters(self._target.description.data) if self._is_new else {}
+        at_creation = {f"{dynamic.KEY}.postgresql.parameters.{name}" for name in first}
+        found = (listing.entry(each, self._secrets, self._catalogue) for each in (*self._others, *self._dynamic))
+        return [replace(each, needs_restart=False) if each.key in at_creation else each for each in found]
 
     @property
     def changes_dynamic(self) -> bool:

@@ -112,7 +112,9 @@ def test_a_new_cluster_that_waits_for_a_restore_gets_its_settings_later(machines
     for step in ("install", "wait"):
         machines.answer(step, Report(pending=True))
     machines.answer("read-dynamic", Report(error="The config key does not exist"))
-    assert "After the restore" in machines.apply(code=3)["next_steps"][0]["text"]
+    document = machines.apply(code=3)
+    assert "After the restore" in document["next_steps"][0]["text"]
+    assert [each["needs_restart"] for each in document["differences"]] == [False, None]
     assert machines.request("install").first_parameters == {"max_connections": 200}
     assert machines.ledger.applied == ()
 
