@@ -21,7 +21,7 @@ def test_the_reference_has_every_key() -> None:
     page = (TOP / "docs/reference/cluster-file.md").read_text(encoding="utf-8")
     table = page.partition("\n## Keys\n")[2].partition("\n## ")[0]
     listed = re.findall(r"`(\w+)`", " ".join(re.findall(r"(?m)^\| (.*?) \|", table)))
-    assert {*listed, "update"} == {*Keys.__struct_fields__, "local", "dynamic"}
+    assert set(listed) == {*Keys.__struct_fields__, "local", "dynamic"}
 
 
 @pytest.mark.parametrize("text", descriptions())

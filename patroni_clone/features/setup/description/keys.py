@@ -96,10 +96,6 @@ class Generations(Section, frozen=True):
     certificates: _Generation = 1
 
 
-class UpdateKeys(Section, frozen=True):
-    command: str = ""
-
-
 PgbackrestValue = str | list[str]
 
 
@@ -132,7 +128,6 @@ class Keys(Section, frozen=True, kw_only=True):
     generations: Generations = Generations()
     pgbackrest: dict[str, PgbackrestValue | dict[str, PgbackrestValue]] = field(default_factory=dict)
     """pgBackRest's options. A mapping has those of one command, such as archive-push."""
-    update: UpdateKeys = UpdateKeys()
 
     @property
     def addresses(self) -> dict[str, str]:

@@ -102,7 +102,7 @@ class Review:
         applied = target.applied[-1] if target.applied else reading.parse(contents.described(installed)[0]).data
         found = file_keys.differences(target.description.data, applied, plans.describe(installed.plan, ()))
         # If no machine changes, the cluster already has the values of the file, or they are only spelled differently.
-        return [each for each in found if machines_change or (each.path[0] == "update" and target.applied)]
+        return found if machines_change else []
 
     def _read(self) -> None:
         report = self._run(self._member, "read-dynamic", None)

@@ -36,14 +36,14 @@ pooler:
 # What the firewall admits
 ports: {rest: 8008}
 dcs: raft
-update:
-    command: |
-        # First the lists.
-        apt-get update
-
-        apt-get -y upgrade
 local:
-  tags: {zone: 'no'}
+  tags:
+    zone: 'no'
+    note: |
+      # This line is a value.
+      So is this one.
+
+      And this one.
 # The end
 """
 
@@ -78,9 +78,9 @@ def check_out() -> None:
         ("remove-clients samenet", ["-- samenet"], None),
         ("remove-pooler", ["-pooler:", "-    mode: session  # for LISTEN"], None),
         ("set-pooler --pool-size 9", ["+    size: 9"], ""),
-        ("move-to-etcd", ["-dcs: raft", "+dcs: new-etcd"], "update:"),
-        ("change-passwords rewind", ["+generations:", "+    rewind: 2"], "update:"),
-        ("renew", ["+generations:", "+    certificates: 2"], "update:"),
+        ("move-to-etcd", ["-dcs: raft", "+dcs: new-etcd"], "local:"),
+        ("change-passwords rewind", ["+generations:", "+    rewind: 2"], "local:"),
+        ("renew", ["+generations:", "+    certificates: 2"], "local:"),
         (
             "set-repository /backup --keep-days 3",
             ['-repository: {location: "/backup", keep_days: 14}', '+repository: {location: "/backup", keep_days: 3}'],

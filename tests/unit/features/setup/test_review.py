@@ -256,7 +256,7 @@ def test_import_converts_the_directory_of_an_earlier_release(machines: Answering
 
 
 def test_import_describes_a_running_cluster_without_its_secrets(machines: AnsweringMachines) -> None:
-    describe(dynamic=parameters(work_mem="8MB"), update={"command": "true"})
+    describe(dynamic=parameters(work_mem="8MB"))
     machines.apply()
     has(machines, parameters(work_mem="8MB", jit="off"))
     machines.run("import", "192.0.2.12", "--directory", "new")
