@@ -188,9 +188,9 @@ def _as_described(known: OtherSite, files: Contents, other: State | None, newest
     if description.keys.cluster != known.cluster or not has_known_ca:
         raise SetupError(f"{files.directory} is outdated, or belongs to another cluster")
     state = other or State(plan=installed, ca=known.ca, secrets={})
-    guards.check_omissions(description, state)
-    guards.check_generations(description, installed)
-    if _is_outdated(known, files, other, newest):
+    named = {*description.keys.addresses, *description.keys.removed}
+    omits_member = any(member.name not in named for member in installed.members)
+    if omits_member or guards.lowered_generations(description, installed) or _is_outdated(known, files, other, newest):
         raise SetupError(f"{files.directory / FILE} is outdated. {guards.OUTDATED}")
     members = tuple(plans.machines(description, "members", installed))
     ports = replace(installed.ports, postgresql=description.keys.ports.postgresql)
