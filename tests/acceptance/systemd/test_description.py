@@ -317,15 +317,16 @@ class TestDirectoryOfRelease2:
         cluster.assert_intact(errors=True)  # HAProxy disconnects its clients while the primary's daemon restarts.
 
         files = cluster.client.run(FILES)
-        cluster.setup(OWN, "apply --dry-run --exit-code")
+        assert list(cluster.differences(OWN, 4)) == ["dynamic.postgresql.parameters.random_page_cost"]
         assert cluster.client.run(FILES) == files
+        cluster.setup(OWN, "import")
+        assert cluster.differences(OWN, 0) == {}
         cluster.assert_applied_once(OWN)
         former = cluster.run(f"ls {OWN}/former").split()
         assert {"plan.json", "settings.yml", "pgbackrest.conf"} <= set(former) - set(cluster.run(f"ls {OWN}").split())
         description = cluster.run(f"cat {OWN}/cluster.yml")
         assert "# The auditors have left." in description
         assert "from the vault" not in description
-        assert cluster.differences(OWN, 0) == {}
         assert cluster.on_all(POSTMASTER) == servers
 
     def test_the_file_its_secret_and_the_repository_restore_the_cluster(self, cluster: RemoteCluster) -> None:
@@ -351,6 +352,7 @@ class TestDirectoryOfRelease2:
         db1.wait_for("patronictl list | grep 'Sync Standby.*streaming'")
         cluster.writer.await_rows()
         cluster.client.wait_for(f"psql -c 'INSERT INTO written VALUES (0)' '{THROUGH_HAPROXY} port=5002 {SHOP}'")
+        cluster.setup(OWN, "apply")
         assert cluster.sql("SHOW work_mem; SHOW random_page_cost").split() == ["9MB", "1.5"]
         db1.wait_for("patronictl backup now", interval=2)
         db1.wait_for("patronictl status")
