@@ -36,6 +36,8 @@ class AnsweringMachines:
         monkeypatch.setenv("PATH", f"{self._where}:{os.environ['PATH']}")
         self.plan = read("db1").plan
         self._bundles = [read(member.name) for member in self.plan.members]
+        self.failures: dict[str, Report] = {}
+        """The reports of the machines that cannot be read, by name."""
         self.healthy = Report(installed=self.plan, running=True, ready=True)
         self.answer("check", self.healthy)
         self.answer("identify", Report(installed=self.plan))
@@ -71,7 +73,7 @@ class AnsweringMachines:
             pairs = {bundle.name: Pair(bundle.certificate, bundle.key)}
             state = State(plan=bundle.plan, ca=bundle.ca, secrets=bundle.secrets, pairs=pairs)
             holdings = Holdings(installed=state, ledger=self.ledger, has_data=True)
-            self._write(f"{bundle.member.host}.read", Report(holdings=holdings))
+            self._write(f"{bundle.member.host}.read", self.failures.get(bundle.name) or Report(holdings=holdings))
 
     def run(self, *arguments: str, code: int = 0) -> str:
         """Run a command of `setup`, and return its output."""

@@ -50,7 +50,7 @@ def test_the_cluster_is_created(cluster: Cluster) -> None:
 def test_a_network_is_admitted_after_a_dry_run(cluster: Cluster) -> None:
     cluster.run("patronictl setup add-clients 10.1.0.0/16")
     before = cluster.on_all(FILES)
-    assert cluster.run(f"{APPLY} --dry-run").count("+ hostssl all all 10.1.0.0/16") == 3
+    assert cluster.run(f"{APPLY} --dry-run").partition("The plan")[2].count("+ hostssl all all 10.1.0.0/16") == 3
     assert cluster.on_all(FILES) == before
     cluster.interrupt(APPLY, "[2/3]", "INT")
     assert "[1/3]" not in cluster.run(APPLY)

@@ -2,6 +2,7 @@
 
 Each `_Round` calls `check`, which collects a `Report` from `steps.py` on each machine, and then `carry_out`."""
 
+import dataclasses
 import sys
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -23,7 +24,7 @@ from ..planning import contents, follow, own_certificate, rollout
 from ..settings import own_rules, validation
 from ..sites import link
 from . import order
-from .holding import held
+from .holding import Held, held
 from .messages import Report, Request, Step
 from .outcome import Outcome
 from .ssh import Login
@@ -97,7 +98,8 @@ def _apply(directory: Path, login: Login, options: Options, outcome: Outcome) ->
     for machine in stored.machines():
         outcome.of(machine).action = "skip" if machine.name in options.skip else "none"
     with held(login, machines, request, lock=not options.dry_run) as holder, notice_on_interrupt(_INTERRUPTED):
-        _refuse_if_any(holder.errors)
+        if holder.errors:
+            _refuse_if_any(holder.errors | _errors_of_others(stored, holder, login, options))
         target = Target(stored, holder, options.skip, force=options.force)
         own_certificate.check_other_site(directory, target.state.plan)
         first_round = _Round(target, directory, login, options, outcome, first=True)
@@ -113,6 +115,19 @@ def _apply(directory: Path, login: Login, options: Options, outcome: Outcome) ->
             outcome.differences = review.entries
             outcome.changes_dynamic = review.changes_dynamic if options.dry_run else review.has_written
     return _exit_status(review, is_pending=is_pending) if options.exit_code else 0
+
+
+def _errors_of_others(stored: contents.Contents, holder: Held, login: Login, options: Options) -> dict[Member, str]:
+    """Check the machines that could be read, so that one run names the problems of all machines."""
+    if any(report.is_locked for report in holder.reports.values()):
+        return {}
+    options = dataclasses.replace(options, skip=(*options.skip, *(member.name for member in holder.errors)))
+    try:
+        target = Target(stored, holder, options.skip, force=options.force)
+        reports = _Round(target, stored.directory, login, options, Outcome(), first=True).ask_machines()
+    except SetupError:  # The refusal may be due to the missing reports.
+        return {}
+    return {member: report.error for member, report in reports.items() if report.error and not report.needs_others}
 
 
 def _exit_status(review: Review, *, is_pending: bool) -> int:
@@ -228,15 +243,20 @@ class _Round:
 
     # ---------------------------------------------------------------- checking
 
-    def check(self) -> None:
-        """Check the machines one at a time, because ssh may ask questions. Raises SetupError."""
-        self.reports = reports = {member: self._ask(member, "check") for member in self._members}
+    def ask_machines(self) -> dict[Member, Report]:
+        """Run the step `check` on one machine at a time, because ssh may ask questions."""
+        reports = {member: self._ask(member, "check") for member in self._members}
         data_dirs = {report.data_dir for report in reports.values() if report.installed and not report.witness}
         if not self._data_dir and len(data_dirs) == 1 and any(data_dirs):  # New members get the others' --data-dir.
             self._data_dir = data_dirs.pop()
             reports |= {
                 m: self._ask(m, "check") for m, report in reports.items() if report.pending and not report.installed
             }
+        return reports
+
+    def check(self) -> None:
+        """Check the machines, including those that leave the cluster. Raises SetupError."""
+        self.reports = reports = self.ask_machines()
         self._check_founders()
         self._adopt_locale()
         failed = [report for report in reports.values() if report.error and not report.needs_others]

@@ -85,6 +85,17 @@ def test_a_conflict_changes_nothing_and_names_the_option_that_overwrites_it(mach
     assert "must begin with dynamic or local" in machines.run("apply", "--overwrite", "work_mem", code=2)
 
 
+@pytest.mark.parametrize("is_locked", [False, True])
+def test_one_run_names_the_problems_of_all_machines_unless_another_command_works(
+    machines: AnsweringMachines, is_locked: bool
+) -> None:
+    machines.failures["db2"] = Report(error="It cannot be read", is_locked=is_locked)
+    machines.answer("check", Report(pending=True, error="etcd is not installed"))
+    error = machines.apply(code=1)["error"]
+    assert (error.count("It cannot be read"), error.count("etcd is not installed")) == (1, 0 if is_locked else 2)
+    assert (machines.request("install"), machines.ledger) == (None, None)
+
+
 def test_a_change_that_was_not_written_is_not_recorded_as_applied(machines: AnsweringMachines) -> None:
     machines.apply()
     describe(dynamic=parameters(work_mem="8MB"), failover_time=30)
