@@ -89,9 +89,14 @@ def concealed(data: Any, path: str = "", mask: str = HIDDEN) -> Any:
     return without_secrets(data, mask) if isinstance(data, str) else data
 
 
+def suggests_key(path: str) -> bool:
+    """Return True for a name such as `app.api_key`, whose value may be a secret."""
+    return _KEY_NAME.search(path[-_LONGEST_OPTION:]) is not None
+
+
 def _is_concealed(path: str) -> bool:
-    end = path[-_LONGEST_OPTION:]
-    return is_secret(path) or _is_method_option(path) or bool(_COMMAND.search(end) or _KEY_NAME.search(end))
+    is_command = _COMMAND.search(path[-_LONGEST_OPTION:]) is not None
+    return is_secret(path) or _is_method_option(path) or is_command or suggests_key(path)
 
 
 def without_arguments(command: str) -> str:

@@ -52,6 +52,10 @@ class AnsweringMachines:
     def answer(self, step: str, report: Report) -> None:
         self._write(f"{step}.report", report)
 
+    def add_empty(self, *hosts: str) -> None:
+        for host in hosts:
+            self._write(f"{host}.read", Report(empty=True))
+
     def pass_on(self, step: str, command: list[str]) -> None:
         """Let a program take a step."""
         self._program(f"{step}.program", f"#!/bin/sh\nexec {shlex.join(command)}\n")

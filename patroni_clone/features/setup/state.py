@@ -46,8 +46,6 @@ class State(Struct, frozen=True, kw_only=True):
     """All secrets that the operator has supplied so far, by name. Old backups may need a previous passphrase."""
     pairs: dict[str, Pair] = field(default_factory=dict)
     """The certificates and keys that are known here, by machine."""
-    seen: tuple[str, ...] = ()
-    """In a setup directory, the digests of the descriptions with which its commands have worked."""
 
     def __repr__(self) -> str:
         return f"State({self.plan.cluster!r})"

@@ -291,11 +291,18 @@ class _Round:
                 f"All machines are empty, but their bundles can only join the existing {self.plan.cluster}. If all its "
                 f"former machines are lost and stay switched off, {self._new_cluster_advice()}"
             )
+        elif self._target.lacks_state and self._is_first_round and not (occupied or self._options.new_cluster):
+            raise SetupError(
+                f"All machines are empty, but {self.plan.cluster} may exist on others, because {self._directory} is a "
+                "copy. If it still runs, replace only one machine at a time. If it was never installed, or all its "
+                f"machines are lost and stay switched off, {self._new_cluster_advice()}"
+            )
 
     def _adopt_locale(self) -> None:
         """Give a new cluster its first member's locale if `create` has left that open, and check the members again."""
         reports = self.reports
-        is_new = all(report.empty for report in reports.values()) and not self._options.new_cluster
+        has_existed = self._options.new_cluster and not self._target.lacks_state
+        is_new = all(report.empty for report in reports.values()) and not has_existed
         members = [member for member in self.plan.members if member in reports]
         if self.plan.locale == locale_names.AUTO and is_new and members and (name := reports[members[0]].locale):
             printing.say(f"The cluster gets the locale of {members[0].name}, {name}.")

@@ -10,7 +10,7 @@ from .. import ledger, printing, revisions
 from ..authority import Authority
 from ..bundle import Bundle, SecretName, generated_secrets
 from ..changes import Changes
-from ..description import guards, history, plans, secret_names
+from ..description import guards, history, plans, reading, secret_names
 from ..description.keys import FILE
 from ..ledger import Ledger
 from ..plan import Member, Plan, SetupError
@@ -47,6 +47,8 @@ class Target:
         elif skip and contents.cached is None:
             raise SetupError("The other machines are empty, so only the skipped ones may know the cluster. Omit --skip")
         base = self._base(has_member=any(not each.is_witness for each in own.values()))
+        self.lacks_state = base is None and bool(self._authority.certificates)
+        """The directory is a copy from git, and cannot tell whether its cluster exists on other machines."""
         self._supplied = {name: self._supplied_secret(name) for name in sorted(self.description.secret_names)}
         empty = {member.name for member, report in held.reports.items() if report.empty}
         plan = plans.to_plan(self.description, base.plan if base else contents.known, resolve_again=empty)
@@ -68,6 +70,11 @@ class Target:
     def applied(self) -> tuple[dict[str, Any], ...]:
         """The data of the descriptions that were applied so far, oldest first."""
         return self.ledger.applied if self.ledger else ()
+
+    def installed_description(self) -> dict[str, Any]:
+        """Return the data that describe the installed state, for a cluster that has no applied description."""
+        assert self.installed is not None
+        return reading.parse(stored_contents.described(self.installed)[0]).data
 
     def resolved(self, data: Any) -> Any:
         """Return a part of this or an applied description with the secrets in place of their names."""
@@ -102,7 +109,7 @@ class Target:
         is_withdrawn = bool(guards.lowered_generations(self.description, new))
         if is_ahead and revisions.includes(new, old) and not (lacks_passwords or is_withdrawn):
             return replace(cached, supplied=cached.supplied | installed.all_supplied)
-        return replace(installed, pairs=cached.pairs, seen=cached.seen)
+        return replace(installed, pairs=cached.pairs)
 
     def _check_current(self, installed: State) -> None:
         """Refuse a description that would undo a change which another copy of the directory has applied."""
@@ -119,8 +126,8 @@ class Target:
         if not undone:
             return
         # The commands raise the revision. That proves nothing if they have never met the applied description.
-        seen = contents.cached.seen if contents.cached else ()
-        knows_last, is_from_command = history.digest(last) in seen, history.digest(description.data) in seen
+        seen = history.seen(contents.directory)
+        knows_last, is_from_command = history.entry(last) in seen, history.has_revision(seen, own)
         if own == revision or (is_from_command and not knows_last):
             problem = f"This file may be outdated, because it undoes the last change of {undone}"
             description.refuse("revision", f"{problem}. {remedy}")
@@ -160,13 +167,14 @@ class Target:
         contents, changes = self._contents, Changes()
         # Only the directory that creates the cluster gets secrets. A copy from git stays without them.
         keeps_copy = contents.cached is not None or self.installed is None
-        state = setup_directory.remembering(self.state, self.description.data)
+        state = self.state
         try:
             setup_directory.add_files(changes, contents, self._authority, state if keeps_copy else None)
             if not keeps_copy:
                 self._authority.add_files(changes, state.ca)
             previous = contents.known or (self.installed.plan if self.installed else None)
             setup_directory.add_client_files(changes, contents.directory, previous, state.plan)
+            history.remember(changes, contents.directory, self.description.data)
             changes.make()
         except SetupError as error:
             if self.installed is None:  # The CA's key would be lost.
@@ -184,12 +192,14 @@ class Target:
     def record_success(self) -> None:
         """Tell the members that the description is in effect."""
         applied = self.applied
+        if not applied and self.installed is not None:  # An outdated file can also undo the first recorded change.
+            applied = (self.installed_description(),)
         if applied[-1:] != (self.description.data,):
             applied = (*applied, self.description.data)
         self._write_ledger(applied[-history.LENGTH :], ledger.applied_choices(None, self.state.plan))
 
     def _write_ledger(self, applied: tuple[dict[str, Any], ...], choices: dict[str, Any]) -> None:
-        state = replace(self.state, pairs={}, seen=())
+        state = replace(self.state, pairs={})
         if self.ledger is None:
             self.ledger = Ledger(serial=1, state=state, applied=applied, choices=choices)
         elif (self.ledger.state, self.ledger.applied, self.ledger.choices) != (state, applied, choices):

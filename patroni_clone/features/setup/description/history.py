@@ -3,16 +3,36 @@
 import hashlib
 import json
 from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
 from typing import Any, NamedTuple
+
+from ..changes import Changes, read_text
 
 Data = Mapping[str, Any]
 
 LENGTH = 50
 """The number of applied descriptions that the members keep."""
+FILE = ".history"
+"""The descriptions with which the commands have worked in one copy of the directory. Git ignores this file."""
 
 
-def digest(data: Data) -> str:
-    return hashlib.sha256(json.dumps(data, sort_keys=True).encode()).hexdigest()[:16]
+def entry(data: Data) -> str:
+    """Return the line of that file for a description, which has its revision and its digest."""
+    digest = hashlib.sha256(json.dumps(data, sort_keys=True).encode()).hexdigest()[:16]
+    return f"{data.get('revision', 0)} {digest}"
+
+
+def seen(directory: Path) -> list[str]:
+    return (read_text(directory / FILE) or "").splitlines()
+
+
+def has_revision(entries: Sequence[str], revision: int) -> bool:
+    return any(each.startswith(f"{revision} ") for each in entries)
+
+
+def remember(changes: Changes, directory: Path, *descriptions: Data) -> None:
+    entries = list(dict.fromkeys((*seen(directory), *map(entry, descriptions))))
+    changes.file(directory / FILE, "".join(f"{each}\n" for each in entries[-LENGTH:]), 0o644)
 
 
 class _Key(NamedTuple):

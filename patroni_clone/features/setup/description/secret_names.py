@@ -102,11 +102,13 @@ def extracted(
     """Return the data with references in place of its secrets, and those secrets by name.
 
     A name of the `known` secrets is used again only for the same content. Any value at one of the `paths` counts as a
-    secret."""
+    secret, and so does the content of a known one."""
     found: dict[str, str] = {}
+    contents = {content.rstrip("\r\n") for content in known.values()} - {""}
 
     def extract(path: str, value: Any) -> Any:
-        if not (is_literal_secret(path, value) or (path in paths and value is not None)):
+        is_known = path.startswith(OPEN_SECTIONS) and value in contents
+        if not (is_known or is_literal_secret(path, value) or (path in paths and value is not None)):
             return value
         content, last_keys = f"{value}\n", "-".join(path.split(".")[-2:])
         stem = re.sub(r"[^A-Za-z0-9_-]+", "-", last_keys)[:80].strip("-_")

@@ -16,10 +16,9 @@ from .. import printing
 from ..apply.messages import Report, Step
 from ..apply.target import Target
 from ..configuration import dynamic_settings
-from ..description import plans, reading, secret_names
+from ..description import plans, secret_names
 from ..description.keys import FILE
 from ..plan import Member, SetupError
-from ..planning import contents
 from . import dynamic, file_keys, listing
 from .comparison import Difference, compare, overwritten
 from .dcs_steps import PAUSED, Edit, Reading
@@ -99,8 +98,12 @@ class Review:
         target, installed = self._target, self._target.installed
         if installed is None or self._is_new:
             return []
-        applied = target.applied[-1] if target.applied else reading.parse(contents.described(installed)[0]).data
-        found = file_keys.differences(target.description.data, applied, plans.describe(installed.plan, ()))
+        applied = target.applied[-1] if target.applied else target.installed_description()
+        begun = plans.describe(installed.plan, ())
+        found = file_keys.differences(target.description.data, applied, begun)
+        # After a failed `apply`, the previous file is a change too.
+        listed, reverted = {each.path[0] for each in found}, plans.describe(target.state.plan, ())
+        found += [each for each in file_keys.differences(reverted, begun, begun) if each.path[0] not in listed]
         # If no machine changes, the cluster already has the values of the file, or they are only spelled differently.
         return found if machines_change else []
 

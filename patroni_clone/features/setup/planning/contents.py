@@ -5,6 +5,7 @@ ca.pem, ca.key                  the CA
 secrets/NAME                    the secrets that the operator supplies
 haproxy.cfg, pg_service.conf    the files for the clients
 former/                         the files of an earlier release
+.history                        the descriptions that this copy has seen
 
 The directory in which the cluster was created also has a copy of the state, and the files that are made from it:
 

@@ -4,7 +4,6 @@ import dataclasses
 import os
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -76,7 +75,7 @@ def require_plan(directory: Path) -> Plan:
 
 def check_unused(directory: Path) -> None:
     """Check that a directory without a description may become a setup directory."""
-    prepared = {FORMER_SETTINGS, FORMER_OPTIONS, ".git", gitignore.FILE}
+    prepared = {FORMER_SETTINGS, FORMER_OPTIONS, ".git", gitignore.FILE, history.FILE}
     temporary = (f".{KEY_FILE}.", f".{CA_FILE}.")
     found = {name for name in entries(directory) if not name.startswith(temporary)} - prepared
     is_unfinished = found - {KEY_FILE, CA_FILE} == {"members", "secrets"}  # `create` writes these before the state.
@@ -116,7 +115,6 @@ def write_directory(
     authority, state = Authority.read(directory), None
     if before is None or before.cached is not None:
         state = _next_state(contents, plan, authority, issuance, supplied)
-        state = remembering(state, *(each.description.data for each in (before, contents) if each))
 
     changes = Changes()
     changes.directory(directory, 0o700, adopt=stored is None)
@@ -127,18 +125,15 @@ def write_directory(
         if not quiet:
             printing.say("This was a dry run. Nothing was written.")
         return False
+    is_changed = bool(changes)
+    history.remember(changes, directory, *(each.description.data for each in (before, contents) if each))
     changes.make()
     show_import(contents)
     if not quiet:
-        next_steps.report_written(directory, stored, plan, changed=bool(changes), has_bundles=state is not None)
+        next_steps.report_written(directory, stored, plan, changed=is_changed, has_bundles=state is not None)
     if stored is not None and not supplied.from_other_site and contents.description.keys.linked_directory:
         _pass_on(contents, stored, state.plan if state else plan, state, lost=lost)
     return True
-
-
-def remembering(state: State, *descriptions: Mapping[str, Any]) -> State:
-    seen = dict.fromkeys((*state.seen, *map(history.digest, descriptions)))
-    return replace(state, seen=tuple(seen)[-history.LENGTH :])
 
 
 def _created(directory: Path, plan: Plan, supplied: Supplied) -> Contents:

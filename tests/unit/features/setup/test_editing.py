@@ -96,7 +96,7 @@ def test_a_command_keeps_comments_order_and_quotes(command: str, changes: list[s
     if next_line is not None:  # A new line does not come between a comment and the key that it explains.
         assert new[new.index(changes[-1][1:]) + 1] == next_line
     if not had_secrets:
-        assert set(files()) == {"cluster.yml", "ca.pem", ".gitignore", "haproxy.cfg", "pg_service.conf"}
+        assert set(files()) == {"cluster.yml", "ca.pem", ".gitignore", ".history", "haproxy.cfg", "pg_service.conf"}
 
 
 @pytest.mark.usefixtures("_directory")

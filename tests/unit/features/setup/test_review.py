@@ -1,6 +1,7 @@
 """What `apply` and `import` do with the differences. tests/cluster/features has the steps on real servers."""
 
 import json
+import shutil
 from pathlib import Path
 from typing import Any
 
@@ -196,6 +197,33 @@ def test_the_list_has_the_changed_keys_and_the_members_files(machines: Answering
     assert machines.request("install").overwrite == ("local.postgresql",)
 
 
+def test_the_list_has_what_the_previous_file_undoes_after_a_failure(machines: AnsweringMachines) -> None:
+    machines.apply()
+    previous = DESCRIPTION.read_text()
+    describe(clients=["10.1.0.0/16"])
+    machines.answer("check", replace(machines.healthy, pending=True))
+    machines.answer("install", Report(error="The member is not ready"))
+    machines.apply(code=1)
+    DESCRIPTION.write_text(previous)
+    [found] = machines.apply("--dry-run", code=3)["differences"]
+    assert (found["key"], found["actual"], found["wanted"]) == ("clients", ["10.1.0.0/16"], ["samenet"])
+
+
+def test_a_checkout_creates_a_cluster_only_on_request(machines: AnsweringMachines) -> None:
+    """The file may have got other addresses, while the cluster still runs at the previous ones."""
+    Path("job").mkdir()
+    for name in ("cluster.yml", "ca.pem", "ca.key"):
+        shutil.copy(DIRECTORY / name, "job")
+    describe(Path("job"), members={f"db{number}": f"192.0.2.2{number}" for number in (1, 2, 3)})
+    machines.add_empty("192.0.2.21", "192.0.2.22", "192.0.2.23")
+    machines.answer("check", Report(pending=True, empty=True, locale="de_DE.UTF-8"))
+    assert "--new-cluster" in machines.run("apply", "--directory", "job", code=1)
+    assert machines.request("install") is None
+    machines.run("apply", "--directory", "job", "--new-cluster")
+    bundle = machines.request("install").bundle
+    assert (bundle.member.founder, bundle.plan.locale) == (True, "de_DE.UTF-8")
+
+
 def test_an_edit_of_a_member_survives_a_change_of_local_unless_it_is_overwritten(machines: AnsweringMachines) -> None:
     record = install_files()
     file = record.layout.config_file
@@ -239,6 +267,23 @@ def test_import_copies_the_drift_and_keeps_the_comments(machines: AnsweringMachi
     assert "work_mem: 9MB  # for reports" in DESCRIPTION.read_text()
     assert machines.apply("--dry-run")["differences"] == []
     assert "no drift" in machines.run("import")
+
+
+@pytest.mark.parametrize("name", ["app.stripe_key", "anon.salt", "app.smtp_pass"])
+def test_import_writes_no_key_that_its_output_hides(machines: AnsweringMachines, name: str) -> None:
+    has(machines, parameters(**{name: "hunter2"}))
+    assert "hunter2" not in machines.run("import") + DESCRIPTION.read_text()
+    assert machines.apply("--dry-run")["differences"] == []
+
+
+def test_import_writes_no_supplied_secret_that_only_a_failed_apply_has_named(machines: AnsweringMachines) -> None:
+    (DIRECTORY / "secrets/licence").write_text("hunter2\n")
+    describe(local=parameters(**{"app.licence": "!secret licence"}))
+    machines.answer("check", replace(machines.healthy, pending=True))
+    machines.answer("install", Report(error="The member is not ready"))
+    machines.apply(code=1)
+    machines.run("import", "192.0.2.12", "--directory", "new")
+    assert described(Path("new"))["local"]["postgresql"]["parameters"]["app.licence"].startswith("!secret ")
 
 
 def test_a_value_that_the_cluster_has_had_before_does_not_make_the_file_outdated(machines: AnsweringMachines) -> None:

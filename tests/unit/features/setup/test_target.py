@@ -86,7 +86,7 @@ def test_a_checkout_changes_nothing_and_gets_no_secret(machines: Machines) -> No
     assert list(target.bundles().values()) == [read(name) for name in NAMES]
     machines.apply(JOB)
     assert {path.name for path in JOB.iterdir()} == {
-        "cluster.yml", "ca.pem", ".gitignore", "haproxy.cfg", "pg_service.conf",
+        "cluster.yml", "ca.pem", ".gitignore", ".history", "haproxy.cfg", "pg_service.conf",
     }  # fmt: skip
 
 
@@ -166,12 +166,41 @@ def test_the_commands_of_an_outdated_original_do_not_make_it_current(machines: M
         machines.target(DIRECTORY)
 
 
-def test_a_checkout_whose_commands_have_outrun_the_revision_is_warned(machines: Machines) -> None:
+@pytest.mark.parametrize("edit", [{}, {"memory": "1GB"}])
+def test_a_checkout_whose_commands_have_outrun_the_revision_is_refused(machines: Machines, edit: dict) -> None:
     run("add-clients", "all")
     machines.apply(DIRECTORY)
     for size in ("5", "6"):
         run("set-pooler", "--pool-size", size, "--directory", str(JOB))
+    describe(JOB, **edit)
+    with pytest.raises(SetupError, match=r"undoes the last change of clients.* set revision to 3"):
+        machines.target(JOB)
+    describe(JOB, revision=3)
     assert machines.target(JOB).warnings == ["cluster.yml undoes the last change of clients."]
+
+
+def test_a_current_checkout_may_undo_the_last_change_and_leave_that_to_a_job(machines: Machines) -> None:
+    run("add-clients", "10.1.0.0/16")
+    machines.apply(DIRECTORY)
+    pull()
+    run("remove-clients", "10.1.0.0/16", "--directory", str(JOB))
+    run("add-clients", "10.2.0.0/16", "--directory", str(JOB))
+    assert machines.target(JOB).warnings == []
+    pull(JOB, fresh := Path("fresh"))
+    assert machines.apply(fresh).plan.clients == ("samenet", "10.2.0.0/16")
+
+
+def test_the_first_change_of_a_cluster_without_a_ledger_is_not_undone() -> None:
+    """Such a cluster is from an earlier release, or its bundles were installed by hand."""
+    run(*CREATE, "--clients", "10.1.0.0/16", "--clients", "10.2.0.0/16")
+    machines = Machines()
+    for name in NAMES:
+        machines.install(read(name))
+    pull()
+    describe(clients=["10.1.0.0/16"])
+    machines.apply(DIRECTORY)
+    with pytest.raises(SetupError, match="undoes the last change of clients"):
+        machines.target(JOB)
 
 
 def test_a_change_of_the_repository_can_be_withdrawn_before_apply(machines: Machines) -> None:
