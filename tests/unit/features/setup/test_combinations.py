@@ -212,7 +212,7 @@ def test_advice_for_a_second_cluster_does_not_change_the_first(
     second = Plan("robin", PLAN.members, replication="sync-strict")
     installed(tmp_path / "clusters" / "robin", second, "robin")
     readers.address_machine(str(tmp_path), "robin", "")
-    check_machine(tmp_path, replace(second, replication="async", failover_time=30))
+    checks.advise_dynamic_changes(second, replace(second, replication="async", failover_time=30))
     output = capsys.readouterr().out
     assert f"patronictl -c {tmp_path}/robin.yml edit-config robin " in output
     assert f"patronictl -c {tmp_path}/robin.yml failover-time robin " in output

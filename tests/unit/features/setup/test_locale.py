@@ -16,7 +16,7 @@ from patroni_clone.features.setup.bundle import Bundle
 from patroni_clone.features.setup.host import installed_locales
 from patroni_clone.features.setup.installing import checks
 from patroni_clone.features.setup.plan import Member, Plan, Ports, SetupError
-from patroni_clone.features.setup.planning import creation, sites
+from patroni_clone.features.setup.planning import contents, creation, sites
 from patroni_clone.features.setup.sites import link
 from patroni_clone.system import programs
 from testbed.clusters.setup_directory import (
@@ -104,9 +104,9 @@ def test_a_witness_needs_no_locale() -> None:
 
 def test_a_second_site_needs_the_locale_of_the_first() -> None:
     run(*CREATE, "--locale", ABSENT)
-    first = read("db1").plan
-    second = link.updated(Plan("west", V4), Path("west"), first, DIRECTORY)[0]
-    assert sites._inherit(second, first, Dynamic({}), {}).locale == ABSENT
+    first = contents.require(DIRECTORY).cached
+    second = link.updated(Plan("west", V4), first.secrets, Path("west"), first, DIRECTORY)[0]
+    assert sites._inherit(second, first.plan, Dynamic({}), {}).locale == ABSENT
 
 
 @pytest.mark.parametrize(
