@@ -10,7 +10,7 @@ from typing import Any
 
 import yaml
 
-from ....config.redact import redacted
+from ....config.redact import redacted, suggests_key
 
 LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 """The daemon's loader. Only the one in C accepts a tab between words."""
@@ -102,13 +102,14 @@ def extracted(
     """Return the data with references in place of its secrets, and those secrets by name.
 
     A name of the `known` secrets is used again only for the same content. Any value at one of the `paths` counts as a
-    secret, and so does the content of a known one."""
+    secret, and so do the content of a known one and a string whose name suggests a key."""
     found: dict[str, str] = {}
     contents = {content.rstrip("\r\n") for content in known.values()} - {""}
 
     def extract(path: str, value: Any) -> Any:
-        is_known = path.startswith(OPEN_SECTIONS) and value in contents
-        if not (is_known or is_literal_secret(path, value) or (path in paths and value is not None)):
+        is_text = path.startswith(OPEN_SECTIONS) and isinstance(value, str) and value and not name_in(value)
+        is_likely = is_text and (value in contents or suggests_key(path))
+        if not (is_likely or is_literal_secret(path, value) or (path in paths and value is not None)):
             return value
         content, last_keys = f"{value}\n", "-".join(path.split(".")[-2:])
         stem = re.sub(r"[^A-Za-z0-9_-]+", "-", last_keys)[:80].strip("-_")

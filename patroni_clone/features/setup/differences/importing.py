@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from ....config.redact import suggests_key
 from ....domain.advice import patronictl
 from .. import ledger, printing, readers
 from ..apply.holding import Held, held
@@ -172,7 +171,6 @@ def _with_drift(
     before = {dynamic.KEY: description.data[dynamic.KEY]} if dynamic.KEY in description.data else {}
     section = dynamic.with_drift(before.get(dynamic.KEY, {}), state.plan, drift)
     secret_paths = {each.key for each in drift if secret_names.name_in(value_at(before, each.path))}
-    secret_paths |= {each.key for each in drift if isinstance(each.actual, str) and suggests_key(each.key)}
     all_known = contents.known_secrets(stored) | known
     after, secrets = secret_names.extracted({dynamic.KEY: section} if section else {}, all_known, secret_paths)
     for each in (listing.entry(each, known | secrets, {}) for each in drift):

@@ -311,6 +311,15 @@ def test_import_converts_the_directory_of_an_earlier_release(machines: Answering
     machines.apply("--dry-run")
 
 
+def test_the_conversion_keeps_a_key_out_of_git(machines: AnsweringMachines) -> None:
+    """Release 2.0.0 has ignored the whole file, because it has recognized the other secret."""
+    write_former_format(without="generations")
+    (DIRECTORY / "settings.yml").write_text("postgresql:\n  parameters: {app.secret: word, app.api_key: hunter2}\n")
+    machines.apply()
+    assert "hunter2" not in DESCRIPTION.read_text()
+    assert "app.api_key: hunter2" in read("db1").secrets["settings"]
+
+
 def test_import_describes_a_running_cluster_without_its_secrets(machines: AnsweringMachines) -> None:
     describe(dynamic=parameters(work_mem="8MB"))
     machines.apply()
