@@ -44,6 +44,8 @@ def as_found(wanted: Plan, applied: Plan, actual: Mapping[str, Any]) -> tuple[di
         if is_same(value_at(new, path), value_at(old, path)):
             new = with_value(new, path, value_at(actual, path))
         old = with_value(old, path, value_at(actual, path))
+    if "failsafe_mode" not in new:  # The failover time of 30 seconds leaves that mode as it is.
+        new, old = (with_value(each, ("failsafe_mode",), actual.get("failsafe_mode")) for each in (new, old))
     schedule = {name: schema.DYNAMIC[f"backup.{name}"].default for name in _SCHEDULE if name in known_settings(actual)}
     return (new | {"backup": schedule}, old | {"backup": schedule}) if schedule else (new, old)
 

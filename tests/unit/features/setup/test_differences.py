@@ -145,6 +145,7 @@ def test_a_changed_choice_leads_to_the_settings_of_a_new_cluster(old: tuple, new
     assert (found.timing, found.synchronous_mode, found.strict) == (
         expected.timing, expected.synchronous_mode, expected.strict,
     )  # fmt: skip
+    assert found.failsafe_mode == (Dynamic(actual).failsafe_mode or expected.failsafe_mode)
 
 
 @pytest.mark.parametrize(("old", "new"), list(itertools.permutations((5, 10, 30), 2)))
