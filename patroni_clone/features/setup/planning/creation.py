@@ -119,7 +119,7 @@ def _show_warnings(plan: Plan, stored: Plan | None) -> None:
 
 
 def _add_first_steps(directory: Path, plan: Plan, stored: Plan | None) -> None:
-    show_next_steps(plan)
+    show_next_steps(directory, plan)
     if plan.source is not None:
         printing.add_step("afterwards", "Fill the copy:", patronictl("restore", "--to", "latest"))
     elif plan.repository and not plan.pending_follow and not (stored and stored.repository == plan.repository):

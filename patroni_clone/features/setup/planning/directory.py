@@ -130,7 +130,7 @@ def write_directory(
     changes.make()
     show_import(contents)
     if not quiet:
-        next_steps.report_written(directory, stored, plan, changed=is_changed, has_bundles=state is not None)
+        next_steps.report_written(directory, stored, plan, changed=is_changed)
     if stored is not None and not supplied.from_other_site and contents.description.keys.linked_directory:
         _pass_on(contents, stored, state.plan if state else plan, state, lost=lost)
     return True

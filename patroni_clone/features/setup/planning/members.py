@@ -27,7 +27,7 @@ def add_member(directory: Path, member: Member, *, days: int, dry_run: bool, wit
     elif not stored.member(member.name):
         plan = replace(stored, witness=None if namesake else stored.witness).with_members((*stored.members, added))
     if write_directory(directory, stored, plan, Issuance(days), dry_run=dry_run):
-        show_next_steps(plan, last=member.name)
+        show_next_steps(directory, plan, last=member.name)
         if witness:
             two_members.show_advice(plan, exists=True)
         else:
@@ -60,7 +60,7 @@ def remove_member(directory: Path, name: str, *, days: int, dry_run: bool) -> No
     removed = next(m for m in (*stored.etcd_servers, *stored.machines, *stored.former_members) if m.name == name)
     units = [unit.name for unit in stored.units(removed)]
     instruction = f"In that case, first stop the units on {name}:{printing.how_to_disable(plan.cluster, units)}"
-    show_next_steps(plan, instruction)
+    show_next_steps(directory, plan, instruction)
     if stored.member(name):
         update_clients(directory, f"Remove {removed.host} from")
     two_members.show_advice(plan, exists=True)
@@ -82,7 +82,7 @@ def replace_member(directory: Path, given: str, *, days: int, dry_run: bool) -> 
     if not write_directory(directory, stored, plan, Issuance(days), dry_run=dry_run, lost=True):
         return
     printing.add_step("prepare", f"Keep the former machine of {name} switched off.")
-    show_next_steps(plan, last=name)
+    show_next_steps(directory, plan, last=name)
     if new.host != lost.host and not stored.is_witness(lost):
         update_clients(directory, f"Replace {lost.host} by {new.host} in")
     _show_how_to_lock_out(plan, f"The former machine of {name}", witness=stored.is_witness(lost))

@@ -21,4 +21,4 @@ def write_bundles(directory: Path, ports: Mapping[str, int | None], *, days: int
     if write_directory(directory, stored, plan.of_existing_cluster(), Issuance(days), dry_run=dry_run):
         if stored.dcs != plan.dcs:
             printing.say("Warning: during the installation, there is no automatic failover. PostgreSQL keeps running.")
-        show_next_steps(plan, "Begin with the primary.")
+        show_next_steps(directory, plan, "Begin with the primary.")

@@ -28,7 +28,7 @@ def change_clients(directory: Path, add: Sequence[str], remove: Sequence[str], *
     if write_directory(directory, stored, plan, dry_run=dry_run):
         if set(removed) & set(stored.clients):
             printing.add_step("afterwards", "Close any connections from the removed network. Otherwise they stay open.")
-        show_next_steps(plan)
+        show_next_steps(directory, plan)
 
 
 def enforce_hba(directory: Path, *, dry_run: bool) -> None:
@@ -43,4 +43,4 @@ def enforce_hba(directory: Path, *, dry_run: bool) -> None:
         for rule in own_rules.trusting_members(local_settings(directory), plan):
             printing.say(f'Warning: the rule "{rule}" will then admit clients on those machines without a password.')
     if write_directory(directory, stored, plan, dry_run=dry_run):
-        show_next_steps(plan)
+        show_next_steps(directory, plan)

@@ -4,12 +4,16 @@ from pathlib import Path
 
 from ....domain.advice import patronictl
 from .. import printing
+from ..bundle import STATE_FILE
 from ..description.keys import FILE
 from ..plan import KEEPALIVED, Member, Plan
 
 
-def show_next_steps(plan: Plan, order: str = "", last: str = "") -> None:
+def show_next_steps(directory: Path, plan: Plan, order: str = "", last: str = "") -> None:
     """Add the step that installs the bundles. `order` and the member `last` matter only without SSH."""
+    if not (directory / "secrets" / STATE_FILE).exists():  # A copy from git has no bundles.
+        printing.add_step("install", f"Commit {FILE}, and apply it:", patronictl("setup apply"))
+        return
     install = patronictl("setup install", operands=["BUNDLE"])
     by_hand = f"Without SSH, copy each bundle securely to its machine, run {install}, and delete the copy."
     note = " ".join(filter(None, (by_hand, order, last and f"Install {last}.bundle last.")))
@@ -17,15 +21,13 @@ def show_next_steps(plan: Plan, order: str = "", last: str = "") -> None:
     printing.add_step("install", f"Install the bundles{whose}:", patronictl("setup apply"), note=note)
 
 
-def report_written(directory: Path, stored: Plan | None, plan: Plan, *, changed: bool, has_bundles: bool) -> None:
+def report_written(directory: Path, stored: Plan | None, plan: Plan, *, changed: bool) -> None:
     """Report that the setup directory is written, and add the steps that follow from the change of the plan."""
     if stored is None:
         printing.say(f"Created the setup directory {directory}. Its {FILE} describes the cluster.")
         advise_backup()
     else:
         printing.say(f"Updated the setup directory {directory}." if changed else f"{directory} is already up to date.")
-    if not has_bundles:
-        printing.say("This copy of the directory has no passwords, and therefore no bundles to install without SSH.")
     _install_programs(stored, plan)
 
 

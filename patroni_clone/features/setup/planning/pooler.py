@@ -23,7 +23,7 @@ def set_pooler(
         printing.say(f"{warning}\n")
     if not write_directory(directory, stored, plan, dry_run=dry_run):
         return
-    show_next_steps(plan)
+    show_next_steps(directory, plan)
     root = company_root(directory)
     if stored.pooler is None:
         direct = clients.psql_commands(plan, directory / "ca.pem", directory / "secrets" / "pgpass", root)
@@ -42,4 +42,4 @@ def remove_pooler(directory: Path, *, dry_run: bool) -> None:
             printing.add_step(
                 "prepare", f"Move the applications to port {plan.ports.postgresql}, because PgBouncer will stop."
             )
-        show_next_steps(plan)
+        show_next_steps(directory, plan)

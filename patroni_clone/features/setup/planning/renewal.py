@@ -31,4 +31,4 @@ def renew(directory: Path, *, days: int, dry_run: bool) -> None:
         if extended and plan.dcs == "new-etcd":
             printing.say("The installation restarts each etcd server, so that it loads the extended CA.")
             order = "Install one bundle at a time."
-        show_next_steps(plan, order)
+        show_next_steps(directory, plan, order)

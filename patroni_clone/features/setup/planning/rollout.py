@@ -117,7 +117,7 @@ def show_step(directory: Path, plan: Plan, before: Plan | None = None) -> None:
     order = "Install one bundle at a time."
     if step_label(plan):
         order += f" Then run: {patronictl('setup continue')}"
-    show_next_steps(plan, order)
+    show_next_steps(directory, plan, order)
 
 
 def announce_step(directory: Path, plan: Plan, before: Plan | None) -> None:

@@ -24,7 +24,7 @@ def set_repository(directory: Path, options: Mapping[str, Any], *, force: bool, 
     supplied = Supplied(repository_secrets=secrets, replaces_repository=replaces)
     if not write_directory(directory, stored, plan, supplied=supplied, dry_run=dry_run):
         return
-    show_next_steps(plan)
+    show_next_steps(directory, plan)
     if stored.repository is None:
         printing.add_step("afterwards", "Turn on backups:", patronictl("backup enable"))
     elif replaces:

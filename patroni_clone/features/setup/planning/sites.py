@@ -237,7 +237,7 @@ def remove_link(directory: Path, *, dry_run: bool) -> None:
         raise SetupError(f"{stored.cluster} has yet to copy its first site. Name that site's directory instead")
     unlinked, supplied = replace(stored, other_site=None), Supplied(other_site=REMOVED)
     if write_directory(directory, stored, unlinked, supplied=supplied, dry_run=dry_run):
-        show_next_steps(stored)
+        show_next_steps(directory, stored)
         printing.add_step(
             "afterwards",
             "Drop the slot that retains WAL for the other site, and change the passwords that it knows:",

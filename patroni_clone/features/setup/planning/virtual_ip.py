@@ -19,7 +19,7 @@ def change_virtual_ip(directory: Path, wanted: VirtualIp | None, *, dry_run: boo
     plan = replace(stored, virtual_ip=wanted, listen_on_all=stored.listen_on_all or wanted is not None)
     if write_directory(directory, stored, plan, dry_run=dry_run):
         _show_effects(stored, plan)
-        show_next_steps(plan)
+        show_next_steps(directory, plan)
 
 
 def _show_effects(stored: Plan, plan: Plan) -> None:

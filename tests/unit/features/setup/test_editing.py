@@ -148,3 +148,11 @@ def test_an_interrupted_change_of_the_repository_can_be_repeated(name: str, monk
     run(*command)
     assert {read(each).secrets["backup-passphrase"] for each in ("db1", "db2", "db3")} == {"second\n"}
     assert (described()["revision"], read("db2").plan.serial) == (1, 2)
+
+
+@pytest.mark.usefixtures("_encrypted")
+def test_a_checkout_advises_to_commit_and_not_to_copy_bundles() -> None:
+    check_out()
+    output = run("change-passwords", "rewind").output
+    assert "Commit cluster.yml" in output
+    assert "copy each bundle" not in output
