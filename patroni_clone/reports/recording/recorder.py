@@ -12,8 +12,9 @@ import logging
 import os
 import queue
 import re
+import time
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
 from itertools import pairwise
@@ -49,6 +50,7 @@ REMEMBERED = 40  # the number of preceding decisions that are recorded with an i
 SAVE_SECONDS = 60.0  # a daemon that is killed loses the decisions of at most this period
 _BACKLOG = 50  # batches that may wait for the disk; further ones are dropped
 _KEPT_LINES = 200  # decision log lines that stay in memory while the disk is full, when they matter most
+_ELECTION_SECONDS = 1.0  # The flight recording of an election waits this long; see `_write`.
 _CLOSE_SECONDS = 2.0
 _SILENT_SECONDS = 0.5  # the interval between checks of a disk that hangs
 
@@ -178,6 +180,8 @@ class Recorder:
         self._config: Mapping[str, Any] = {}
         self._last_key: tuple[str | None, tuple[str, ...]] | None = None  # see `_is_new`
         self._waiting: queue.Queue[tuple[list[Any], _Entry | None] | None] = queue.Queue(_BACKLOG)
+        self._postponed: list[tuple[m.Observation, s.Decision]] = []  # These await the flight recording.
+        self._postponed_until = 0.0
         self._thread = Thread(target=self._work, name="recorder")
         self._thread.start()
 
@@ -325,7 +329,7 @@ class Recorder:
 
     def _work(self) -> None:
         error_logged = ever_written = False
-        while (batch := self._waiting.get()) is not None:  # `close` sends None.
+        for batch in self._batches():
             wait_until(lambda: not self._disk_hangs(), None, _SILENT_SECONDS)
             try:
                 self._write(*batch)
@@ -337,21 +341,46 @@ class Recorder:
                     logger.info("Could not record decisions in %s: %s", self._flight.path.parent, error)
                 error_logged = True
 
+    def _batches(self) -> Iterator[tuple[list[Any], _Entry | None]]:
+        """Yield the batches until `close`, and an empty one when the postponed decisions are due."""
+        while True:
+            seconds = max(0.0, self._postponed_until - time.monotonic()) if self._postponed else None
+            try:
+                batch = self._waiting.get(timeout=seconds)
+            except queue.Empty:
+                batch = [], None
+            if batch is None:  # `close` sends None.
+                break
+            yield batch
+        if self._postponed:
+            self._postponed_until = 0.0
+            yield [], None
+
     def _write(self, decisions: list[tuple[m.Observation, s.Decision]], entry: _Entry | None) -> None:
         """Write a batch of decisions.
 
         A batch with an entry goes into the flight recording, after the idle decisions that this daemon or an earlier
         one has saved. A batch without an entry goes into the idle file, so that it does not push out important
         decisions.
+
+        The loop carries out an election's steps while this thread runs, and the encoding of the observations would
+        compete with it for the GIL while clients wait. The flight recording is then postponed, but the entry is not.
         """
-        encoding_cache: dict[int, Any] = {}
-        lines = [line(obs, decision, encoding_cache) for obs, decision in decisions]
+        is_idle = entry is None and not self._postponed
+        if not (is_idle or self._postponed) and any(obs.cluster.unlocked for obs, _ in decisions):
+            self._postponed_until = time.monotonic() + _ELECTION_SECONDS
+        decisions, self._postponed = self._postponed + decisions, []  # An error drops them.
         if entry is not None:
             self._unwritten.append(entry.line())
         if self._unwritten:
             self._decision_log.append(self._unwritten)
             self._unwritten.clear()
-        if entry is None:
+        if not is_idle and time.monotonic() < self._postponed_until:
+            self._postponed = decisions
+            return
+        encoding_cache: dict[int, Any] = {}
+        lines = [line(obs, decision, encoding_cache) for obs, decision in decisions]
+        if is_idle:
             self._save_idle(lines)
             return
         self._flight.append([*self._read_idle(), *lines])

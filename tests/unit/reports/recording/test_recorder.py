@@ -559,3 +559,20 @@ def test_a_change_of_the_dynamic_configuration_is_an_event_without_its_values(tm
     recorder.close(CLOSE_SECONDS)
     expected = "The dynamic configuration has changed: postgresql.parameters.archive_command"
     assert [event.message for event in events] == [expected]
+
+
+@pytest.mark.parametrize("closes", [False, True], ids=["a second later", "at the end"])
+def test_an_election_is_logged_at_once_and_recorded_afterwards(tmp_path: Path, closes: bool) -> None:
+    recorder, began = Recorder(tmp_path, "n1"), datetime.now(UTC)
+    flight, decision_log = recorder.paths
+    recorder.decided(observation(cluster=view(None)), done("promoted", SetRole(Role.PRIMARY)))
+    recorder.decided(observation(cluster=view("n1")), done("renewed", SetRole(Role.PRIMARY)))
+    if closes:
+        recorder.close(CLOSE_SECONDS)
+    wait_until(lambda: flight.exists() and flight.read_text().count("\n") == 2, CLOSE_SECONDS, "the recording")
+    recorder.close(CLOSE_SECONDS)
+    first, second = flight.read_text().splitlines()
+    assert ('"promoted"' in first, '"renewed"' in second) == (True, True)
+    recorded = datetime.fromisoformat(json.loads(first)["recorded"])
+    assert decision_log.stat().st_mtime <= recorded.timestamp()
+    assert closes or (recorded - began).total_seconds() >= 1
