@@ -1,6 +1,6 @@
 """What a machine knows about its cluster: the state that it has installed, and the *ledger* that `apply` has left.
 
-`apply` writes the ledger to all members before it changes any. Whoever repeats an interrupted command therefore
+`apply` writes the ledger to all members before it changes any. A repetition of an interrupted command therefore
 installs the same passwords, from any copy of the setup directory.
 """
 

@@ -131,7 +131,7 @@ def await_work_mem(cluster: RemoteCluster, value: str) -> None:
 
 
 class TestTwoCheckouts:
-    """The CI job is cloned anew each time, and pushes nothing."""
+    """The CI job gets a new clone each time, and pushes nothing."""
 
     @pytest.fixture(scope="class")
     @staticmethod

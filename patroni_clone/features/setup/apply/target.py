@@ -10,7 +10,7 @@ from .. import ledger, printing, revisions
 from ..authority import Authority
 from ..bundle import Bundle, SecretName, generated_secrets
 from ..changes import Changes
-from ..description import guards, history, plans, reading, secret_names
+from ..description import guards, history, plans, reading
 from ..description.keys import FILE
 from ..ledger import Ledger
 from ..plan import Member, Plan, SetupError
@@ -75,10 +75,6 @@ class Target:
         """Return the data that describe the installed state, for a cluster that has no applied description."""
         assert self.installed is not None
         return reading.parse(stored_contents.described(self.installed)[0]).data
-
-    def resolved(self, data: Any) -> Any:
-        """Return a part of this or an applied description with the secrets in place of their names."""
-        return secret_names.resolved(data, self.state.all_supplied)
 
     def bundles(self) -> dict[Member, Bundle]:
         return {m: self.state.bundle(m.name) for m in self.state.plan.machines if m.name not in self._skip}
