@@ -41,6 +41,7 @@ from ..domain.peer_messages import PeerAnswer
 from ..domain.ports import SwitchoverCheck
 from ..domain.replay import MAX_WAIT_SECONDS, REPLAY_REFUSED, REPLAY_WAIT, parse_wait_seconds
 from ..domain.schedule_time import TwoReadings, read_moment
+from ..domain.server import PRIMARY_ROLES, Role
 from ..domain.values import is_true, parse_bool, parse_int, patched
 from ..reports.state.verdict import requested_successors
 from ..rules import config_changes
@@ -461,9 +462,9 @@ class SwitchoverHandler:
         """Wait up to `seconds` for a new leader, or until the failover key is cleared without one, which is a failure.
 
         Normally the key appears, the leader stops and releases the lock, and the winner takes the lock and clears the
-        key. A leader that refuses clears the key instead, and may publish its reason in its member key. `before` is the
-        view from before the request. The DCS is read after each status newer than `serial`, and at least every
-        `POLL_SECONDS`."""
+        key. The winner's promotion is awaited too, because it releases the lock again if `pre_promote` fails. A leader
+        that refuses clears the key instead, and may publish its reason in its member key. `before` is the view from
+        before the request. The DCS is read after each status newer than `serial`, and at least every `POLL_SECONDS`."""
         began, former_leader, extended_seconds = time.monotonic(), before.leader_name, seconds + PREPARATION_SECONDS
         extended_seconds += handover_readiness.wait_seconds(dynamic_of(before, self._node), self._replay_wait)
         request_seen, wait_note, cluster = False, "", before
@@ -477,7 +478,9 @@ class SwitchoverHandler:
                 continue
             leader = cluster.leader_name
             if leader and leader != former_leader:
-                return self._success(leader, cluster)
+                if cluster.leader_member and cluster.leader_member.role in (*PRIMARY_ROLES, Role.STANDBY_LEADER):
+                    break
+                continue
             if _leader_field(cluster, PREPARING):  # The leader delays its stop, for example for a hook.
                 seconds = extended_seconds
             wait_note = ""
@@ -497,6 +500,8 @@ class SwitchoverHandler:
                     return text(503, f"{title} failed{self._objections(cluster)}")
             else:
                 request_seen = True
+        if (leader := cluster.leader_name) and leader != former_leader:
+            return self._success(leader, cluster)
         unknown = f"{title} status unknown after {seconds:.0f} seconds; operation may still be in progress"
         return text(503, unknown + wait_note + self._objections(cluster))
 

@@ -152,7 +152,7 @@ def test_the_former_leader_resumes_if_the_synchronous_standby_cannot_be_promoted
     script.chmod(0o755)
     use(cluster, standby, pre_promote=str(script))
     with cluster.writing() as writer:
-        cluster.rest(leader, "POST", "/switchover", {"leader": leader.name})
+        assert cluster.rest(leader, "POST", "/switchover", {"leader": leader.name})[0] == 503
         cluster.wait((cluster.where / "refused").exists, 60, "the refusal")
         cluster.until_written(writer)
         assert cluster.leader() is leader

@@ -415,6 +415,12 @@ def test_a_failover_to_the_leader_says_so(api: Fixture) -> None:
     assert api.post("/failover", {"candidate": "n0"}) == (412, sentence)
 
 
+def promoted(leader: str, role: str = "primary") -> Cluster:
+    """Return the cluster after `leader` has taken the lock and published its new role."""
+    members = (member(name, role=role if name == leader else "replica") for name in ("n0", "n1", "n2"))
+    return view(leader, members=tuple(members))
+
+
 class FakeDcs:
     """What the DCS goes through after the failover key was written."""
 
@@ -459,8 +465,47 @@ def test_outcome(
         monkeypatch.setattr(operations, "POLL_SECONDS", 60.0)  # the publication is what it waits for
     api.node.fresh = view()
     pending = view(None, failover=Failover("n0", "n1"))
-    FakeDcs(api.node, pending, view(leader))
+    FakeDcs(api.node, pending, promoted(leader))
     assert api.post(path, body) == answer
+
+
+@pytest.mark.parametrize(
+    ("leader", "role", "answer"),
+    [
+        ("n1", "promoted", (200, 'Successfully switched over to "n1"')),
+        ("n1", "master", (200, 'Successfully switched over to "n1"')),
+        ("n1", "standby_leader", (200, 'Successfully switched over to "n1"')),
+        ("n2", "primary", (200, 'Switched over to "n2" instead of "n1"')),
+        ("n0", "primary", (503, "Switchover failed")),
+    ],
+)
+def test_the_holder_of_the_lock_counts_only_once_it_is_promoted(
+    api: Fixture, monkeypatch: pytest.MonkeyPatch, leader: str, role: str, answer: tuple[int, str]
+) -> None:
+    """The candidate takes the lock before it runs `pre_promote`, and releases it if that script fails."""
+    views = iter([view(None, failover=Failover("n0", "n1")), view("n1"), view(None), promoted(leader, role)])
+
+    def write(_request: Request) -> Answer:
+        monkeypatch.setattr(api.node, "fresh_cluster", lambda: next(views))
+        return Answer(200)
+
+    api.node.fresh, api.node.answer = view(), write
+    assert api.post(SWITCH, {"leader": "n0", "candidate": "n1"}) == answer
+    assert next(views, None) is None
+
+
+def test_a_pre_promote_that_outlasts_the_request_gets_the_answer_of_patroni(
+    api: Fixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    looks = itertools.count()
+    monkeypatch.setattr(operations, "time", SimpleNamespace(monotonic=lambda: 8.0 * next(looks)))
+
+    def write(_request: Request) -> Answer:
+        api.node.fresh = view("n1")
+        return Answer(200)
+
+    api.node.fresh, api.node.answer = view(), write
+    assert api.post(SWITCH, {"leader": "n0", "candidate": "n1"}) == (200, 'Successfully switched over to "n1"')
 
 
 def test_a_request_that_has_gone_while_there_is_no_primary_has_not_failed(api: Fixture) -> None:
@@ -468,7 +513,7 @@ def test_a_request_that_has_gone_while_there_is_no_primary_has_not_failed(api: F
     api.node.fresh = view()
 
     def write(_request: Request) -> Answer:
-        threading.Timer(1.5 * operations.SETTLE_SECONDS, lambda: setattr(api.node, "fresh", view("n2"))).start()
+        threading.Timer(1.5 * operations.SETTLE_SECONDS, lambda: setattr(api.node, "fresh", promoted("n2"))).start()
         api.node.fresh = view(None)
         return Answer(200)
 
@@ -481,7 +526,7 @@ def test_outcome_is_noticed_without_a_published_status(api: Fixture) -> None:
     api.node.fresh = view()
 
     def write(_request: Request) -> Answer:
-        api.node.fresh = view("n1")
+        api.node.fresh = promoted("n1")
         return Answer(200)
 
     api.node.answer = write
@@ -490,13 +535,13 @@ def test_outcome_is_noticed_without_a_published_status(api: Fixture) -> None:
 
 def test_failover_without_a_leader(api: Fixture) -> None:
     api.node.fresh = view(None)
-    FakeDcs(api.node, view("n1"))
+    FakeDcs(api.node, promoted("n1"))
     assert api.post(FAIL, {"candidate": "n1"}) == (200, 'Successfully failed over to "n1"')
 
 
 def test_failover_to_an_asynchronous_member(api: Fixture) -> None:
     api.node.fresh = view(config=SYNC, sync=LISTED)
-    FakeDcs(api.node, view("n2"))
+    FakeDcs(api.node, promoted("n2"))
     assert api.post(FAIL, {"candidate": "n2"})[0] == 200
     api.node.fresh = view(config=QUORUM, sync=LISTED)
     assert api.post(SWITCH, {"leader": "n0", "candidate": "n2"})[0] == 200
