@@ -130,7 +130,7 @@ def swap_and_restore(sites: Sites, command: str, primary: str, standby: str) -> 
     target = datetime.now(UTC)
     sites.await_commits()
     sites.run(f"{ctl(primary)} restore --to '{target}'", "y\nn\n")
-    [undo] = re.findall("restore --to '(.*)'", sites.run(f"{ctl(primary)} restore --commit", "y\n"))
+    [undo] = re.findall(f"restore {stanza} --to '(.*)'", sites.run(f"{ctl(primary)} restore --commit", "y\n"))
     sites.ledger.record_return(at=isoparse(undo).timestamp(), to=target.timestamp())
     sites.check(primary, standby)
 
