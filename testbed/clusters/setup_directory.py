@@ -55,7 +55,7 @@ def describe(directory: Path = DIRECTORY, **keys: Any) -> None:
     """Replace keys of cluster.yml as an operator would, with a file for each secret in them. None removes a key."""
     known = {path.name: path.read_text() for path in directory.glob("secrets/*")}
     wanted = {name: value for name, value in (described(directory) | keys).items() if value is not None}
-    data, supplied = secret_names.extracted(wanted, known)
+    data, supplied = secret_names.extracted(wanted, known, wanted)
     for name, content in supplied.items():
         (directory / "secrets").mkdir(0o700, exist_ok=True)
         (directory / "secrets" / name).touch(0o600)

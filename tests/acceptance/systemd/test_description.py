@@ -325,7 +325,8 @@ class TestDirectoryOfRelease2:
         former = cluster.run(f"ls {OWN}/former").split()
         assert {"plan.json", "settings.yml", "pgbackrest.conf"} <= set(former) - set(cluster.run(f"ls {OWN}").split())
         description = cluster.run(f"cat {OWN}/cluster.yml")
-        assert "# The auditors have left." in description
+        assert "- host all auditor all reject" in description
+        assert "# The auditors have left." not in description  # A comment may contain a secret.
         assert "from the vault" not in description
         assert cluster.on_all(POSTMASTER) == servers
 

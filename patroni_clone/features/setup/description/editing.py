@@ -4,6 +4,7 @@ import difflib
 import io
 import itertools
 import re
+import textwrap
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
@@ -14,7 +15,6 @@ from ruamel.yaml import YAML
 from ruamel.yaml.comments import CommentedMap, CommentedSeq
 from ruamel.yaml.error import YAMLError
 
-from ....config.redact import without_secrets
 from ..plan import SetupError
 from . import reading, secret_names
 from .keys import FILE, REMOVED, Keys
@@ -115,17 +115,14 @@ def edited(text: str, before: Mapping[str, Any], after: Mapping[str, Any]) -> st
     return heading + merged + ending
 
 
-def with_local(text: str, local: Mapping[str, Any], spelling: str) -> str:
-    """Add the key `local` to a text that has no content for it. Raises SetupError.
-
-    `spelling` is that content as a file of its own. Its comments are kept, unless they seem to have a secret."""
-    if without_secrets(spelling) == spelling:
-        lines = (line for line in spelling.splitlines() if line.rstrip() not in _MARKERS)
-        indented = "".join(f"  {line}".rstrip() + "\n" for line in lines)
-        revised = f"{edited(text, {'local': None}, {})}local:\n{indented}"
-        with suppress(SetupError):
-            if reading.parse(revised).data.get("local") == local:
-                return revised
+def with_local(text: str, local: Mapping[str, Any], heading: str) -> str:
+    """Add the key `local` to a text that has no content for it. `heading` is a line of comment. Raises SetupError."""
+    revised = (
+        f"{edited(text, {'local': None}, {})}local:\n{textwrap.indent(heading + secret_names.as_yaml(local), '  ')}"
+    )
+    with suppress(SetupError):
+        if reading.parse(revised).data.get("local") == local:
+            return revised
     return edited(text, {}, {"local": local})
 
 

@@ -5,12 +5,13 @@ The file writes `!secret NAME` as a YAML tag. In the parsed data, such a *refere
 import itertools
 import json
 import re
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 import yaml
 
-from ....config.redact import redacted, suggests_key
+from ....config.redact import redacted
+from .harmless import is_harmless
 
 LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 """The daemon's loader. Only the one in C accepts a tab between words."""
@@ -68,9 +69,14 @@ def references(data: Any) -> dict[str, str]:
     return {path: name for path, value in scalars(data) if (name := name_in(value)) is not None}
 
 
+def value_of(content: str) -> str:
+    """Return the value in a secret's file. Only the last line break is dropped, because a value may end with one."""
+    return content.removesuffix("\n")
+
+
 def resolved(data: Any, supplied: Mapping[str, str]) -> Any:
     """Return the data with the secrets in place of their references."""
-    return mapped(data, lambda _, value: value if (name := name_in(value)) is None else supplied[name].rstrip("\r\n"))
+    return mapped(data, lambda _, value: value if (name := name_in(value)) is None else value_of(supplied[name]))
 
 
 def partly_resolved(data: Any, known: Mapping[str, str]) -> Any:
@@ -86,9 +92,13 @@ def hidden(message: str, data: Any, known: Mapping[str, str]) -> str:
     return message
 
 
+def _without_index(path: str) -> str:
+    return re.sub(r"(\.\d+)+\Z", "", path)
+
+
 def is_literal_secret(path: str, value: object) -> bool:
     """Return True if a value of `local`, `dynamic` or `pgbackrest` must not be in git. `path` begins with that key."""
-    section, _, inner = re.sub(r"(\.\d+)+\Z", "", path).partition(".")
+    section, _, inner = _without_index(path).partition(".")
     is_trivial = value in (None, "", True, False)
     if section not in OPEN_SECTIONS or is_trivial or name_in(value) is not None:
         return False
@@ -97,19 +107,22 @@ def is_literal_secret(path: str, value: object) -> bool:
 
 
 def extracted(
-    data: Mapping[str, Any], known: Mapping[str, str], paths: Collection[str] = ()
+    data: Mapping[str, Any], known: Mapping[str, str], written: Mapping[str, Any] = {}
 ) -> tuple[dict[str, Any], dict[str, str]]:
-    """Return the data with references in place of its secrets, and those secrets by name.
+    """Return the data with references in place of all values that may be secrets, and those values by name.
 
-    A name of the `known` secrets is used again only for the same content. Any value at one of the `paths` counts as a
-    secret, and so do the content of a known one and a string whose name suggests a key."""
+    `written` is what the description has so far. Its literal values stay, and a key that has a secret there keeps one.
+    A name of the `known` secrets is used again only for the same content."""
     found: dict[str, str] = {}
-    contents = {content.rstrip("\r\n") for content in known.values()} - {""}
+    contents = set(map(value_of, known.values())) - {""}
+    literal = [(_without_index(path), value) for path, value in scalars(written)]
+    secret_keys = {path for path in references(written) if path == _without_index(path)}
 
     def extract(path: str, value: Any) -> Any:
-        is_text = path.startswith(OPEN_SECTIONS) and isinstance(value, str) and value and not name_in(value)
-        is_likely = is_text and (value in contents or suggests_key(path))
-        if not (is_likely or is_literal_secret(path, value) or (path in paths and value is not None)):
+        if value is None or name_in(value) is not None:
+            return value
+        is_public = (_without_index(path), value) in literal or (is_harmless(path, value) and value not in contents)
+        if is_public and not is_literal_secret(path, value) and path not in secret_keys:
             return value
         content, last_keys = f"{value}\n", "-".join(path.split(".")[-2:])
         stem = re.sub(r"[^A-Za-z0-9_-]+", "-", last_keys)[:80].strip("-_")

@@ -23,7 +23,6 @@ from ..planning import directory as setup_directory
 from ..planning.contents import Contents
 from ..state import State
 from . import dynamic, listing
-from .comparison import value_at
 from .dcs_steps import Reading
 
 _THIS_MACHINE = "127.0.0.1"
@@ -138,7 +137,6 @@ def _copy_drift(machines: _Machines, stored: Contents) -> None:
     changes, is_converted = Changes(), contents.FORMER_PLAN in stored.replaced
     setup_directory.add_files(changes, result, Authority.read(directory), stored.cached if is_converted else None)
     if _write(machines, changes, result):
-        setup_directory.show_import(stored)
         printing.say(f"Wrote {directory / FILE}.")
 
 
@@ -150,8 +148,7 @@ def _write(machines: _Machines, changes: Changes, result: Contents) -> bool:
         return False
     changes.make()
     machines.login.remember(machines.directory)
-    if names := ", ".join(f"secrets/{name}" for name in result.new_secrets):
-        printing.add_step("prepare", f"Keep these secrets in a vault, because git ignores them: {names}")
+    setup_directory.show_import(result)
     printing.add_step("install", "Review the file, and let the members record it:", patronictl("setup apply"))
     return True
 
@@ -170,9 +167,8 @@ def _with_drift(
         return stored
     before = {dynamic.KEY: description.data[dynamic.KEY]} if dynamic.KEY in description.data else {}
     section = dynamic.with_drift(before.get(dynamic.KEY, {}), state.plan, drift)
-    secret_paths = {each.key for each in drift if secret_names.name_in(value_at(before, each.path))}
     all_known = contents.known_secrets(stored) | known
-    after, secrets = secret_names.extracted({dynamic.KEY: section} if section else {}, all_known, secret_paths)
+    after, secrets = secret_names.extracted({dynamic.KEY: section} if section else {}, all_known, before)
     for each in (listing.entry(each, known | secrets, {}) for each in drift):
         printing.say(f"{each.key}: {listing.shown(each.wanted)} -> {listing.shown(each.actual)}")
     # Without a higher revision, a value that the cluster has had before would make the file seem outdated.

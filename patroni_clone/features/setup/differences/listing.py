@@ -11,6 +11,7 @@ from ....config.keys.server import CONTROLLED_AT_START
 from ....config.redact import HIDDEN, concealed
 from ....domain.parameter import Catalogue
 from ..description import secret_names
+from ..description.harmless import is_harmless
 from . import dynamic, member_file
 from .comparison import Difference, Kind
 
@@ -52,19 +53,21 @@ def _masked(found: Difference, secrets: Mapping[str, str]) -> list[Any]:
     """Return the three values with the names of the supplied secrets, and with a mask for any other secret."""
     if found.path[0] not in (dynamic.KEY, member_file.KEY):  # The values are from descriptions, which have no secret.
         return [found.wanted, found.applied, found.actual]
-    references = {content.rstrip("\r\n"): secret_names.reference(name) for name, content in secrets.items()}
+    references = {secret_names.value_of(content): secret_names.reference(name) for name, content in secrets.items()}
     values = [
         secret_names.mapped(each, lambda _, value: references.get(value, value) if isinstance(value, str) else value)
         for each in (found.wanted, found.applied, found.actual)
     ]
     takes_secret = any(secret_names.name_in(value) for value in values)
     path = ".".join(found.path[1:])
+    described = [value for _, value in secret_names.scalars(values[:2])]
 
     def mask(inner: str, value: Any) -> Any:
         if value is None or secret_names.name_in(value):
             return value
         where = ".".join([path, *(name for name in inner.split(".") if name and not name.isdecimal())])
-        return HIDDEN if takes_secret else concealed(value, where)
+        is_public = value in described or is_harmless(f"{found.path[0]}.{where}", value)
+        return concealed(value, where) if is_public and not takes_secret else HIDDEN
 
     return [secret_names.mapped(value, mask) for value in values]
 

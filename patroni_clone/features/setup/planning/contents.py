@@ -144,7 +144,7 @@ def described(state: State, last_applied: Mapping[str, Any] = {}) -> tuple[str, 
         # The last description has the operator's names for the secrets.
         section = last_applied.get(name)
         if not (section and secret_names.resolved(section, known) == content):
-            extracted, found = secret_names.extracted({name: content}, known)
+            extracted, found = secret_names.extracted({name: content}, known | secrets, last_applied)
             section, secrets = extracted[name], secrets | found
         keys |= {name: section} if section else {}
     if "dynamic" in last_applied:
@@ -153,7 +153,7 @@ def described(state: State, last_applied: Mapping[str, Any] = {}) -> tuple[str, 
         keys["revision"] = revision
     text = editing.edited("", {}, {name: value for name, value in keys.items() if name != "local"})
     if "local" in keys:
-        text = editing.with_local(text, keys["local"], settings)
+        text = editing.with_local(text, keys["local"], _heading(settings))
     return text, {name: (known | secrets)[name] for name in secret_names.references(keys).values()}
 
 
@@ -227,13 +227,16 @@ def known_secrets(contents: Contents) -> dict[str, str]:
 def with_section(contents: Contents, key: str, content: Mapping[str, Any], text: str = "") -> Contents:
     """Return the contents with another `local` or `pgbackrest`, whose secrets get files. `text` spells the former."""
     description = contents.description
-    section, secrets = secret_names.extracted({key: content} if content else {}, known_secrets(contents))
     before = {key: description.data[key]} if key in description.data else {}
+    section, secrets = secret_names.extracted({key: content} if content else {}, known_secrets(contents), before)
     if before or not (section and text):
         return with_text(contents, editing.edited(description.text, before, section), secrets)
-    if secrets:  # A comment may repeat a secret, so only that of `create --follow` is kept.
-        text = (MOVE_HEADER if MOVE_HEADER in text else "") + secret_names.as_yaml(section[key])
-    return with_text(contents, editing.with_local(description.text, section[key], text), secrets)
+    return with_text(contents, editing.with_local(description.text, section[key], _heading(text)), secrets)
+
+
+def _heading(settings: str) -> str:
+    """Return the comment of `create --follow` if the settings have it. Any other comment may contain a secret."""
+    return MOVE_HEADER if MOVE_HEADER in settings else ""
 
 
 def with_text(contents: Contents, text: str, secrets: Mapping[str, str] = {}) -> Contents:

@@ -267,7 +267,8 @@ def add_client_files(changes: Changes, directory: Path, previous: Plan | None, p
 
 def show_import(contents: Contents) -> None:
     if names := ", ".join(name for name in contents.replaced if "/" not in name):
-        printing.say(f"{contents.directory / FILE} takes the place of {names}. See former/ for the previous files.")
+        printing.say(f"{contents.directory / FILE} takes the place of {names}. former/ has them, with any comments.")
+    next_steps.advise_vault(contents.new_secrets)
 
 
 def write_other_site(contents: Contents, giver: State, giver_directory: Path, *, lost: bool = False) -> bool:

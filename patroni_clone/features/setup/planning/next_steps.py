@@ -1,5 +1,6 @@
 """Tells the operator what to do after a command has changed the setup directory."""
 
+from collections.abc import Iterable
 from pathlib import Path
 
 from ....domain.advice import patronictl
@@ -37,6 +38,16 @@ def advise_backup() -> None:
         "Back up the setup directory, and keep it private. It has the only copy of the CA's key. A bundle contains "
         "passwords and a private key too.",
     )
+
+
+def advise_vault(names: Iterable[str]) -> None:
+    """Add the step for the values that a command has put into files, because they may be secrets."""
+    if files := ", ".join(f"secrets/{name}" for name in names):
+        printing.add_step(
+            "prepare",
+            f"Keep these files in a vault, because git ignores them and a total loss needs them: {files}",
+            note=f"If one has no secret, you can write its value into {FILE} instead.",
+        )
 
 
 def _install_programs(stored: Plan | None, plan: Plan) -> None:

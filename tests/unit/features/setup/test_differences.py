@@ -245,12 +245,13 @@ def test_overwrite_removes_only_the_named_edits_of_a_member() -> None:
     [
         ("dynamic postgresql parameters app.x", ("robin", None, "joker"), ("!secret one", None, "***")),
         ("dynamic postgresql parameters archive_command", (None, None, "put joker"), (None, None, "***")),
+        ("dynamic postgresql parameters app.x", ("plain", "plain", "joker"), ("plain", "plain", "***")),
         ("local restapi authentication password", (None, None, "joker"), (None, None, "***")),
         ("local restapi", (None, 1, {"auth": "a:joker"}), (None, 1, {"auth": "***"})),
         (
             "local postgresql pg_hba",
             (["robin"], [], ["ldapbindpasswd=joker"]),
-            (["!secret one"], [], ["ldapbindpasswd=***"]),
+            (["!secret one"], [], ["***"]),
         ),
     ],
 )

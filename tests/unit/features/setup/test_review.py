@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import yaml
 from msgspec.structs import replace
 
 from patroni_clone.domain.cluster import Cluster, ClusterConfig
@@ -31,6 +32,7 @@ from testbed.clusters.setup_directory import (
     write_former_format,
 )
 from tests.support.answering_machines import AnsweringMachines, kinds
+from tests.unit.features.setup.test_target import Machines
 
 WORK_MEM = "dynamic.postgresql.parameters.work_mem"
 
@@ -269,11 +271,20 @@ def test_import_copies_the_drift_and_keeps_the_comments(machines: AnsweringMachi
     assert "no drift" in machines.run("import")
 
 
-@pytest.mark.parametrize("name", ["app.stripe_key", "anon.salt", "app.smtp_pass"])
-def test_import_writes_no_key_that_its_output_hides(machines: AnsweringMachines, name: str) -> None:
-    has(machines, parameters(**{name: "hunter2"}))
-    assert "hunter2" not in machines.run("import") + DESCRIPTION.read_text()
+@pytest.mark.parametrize("name", ["app.stripe_key", "anon.salt", "app.smtp_pass", "app.jwt", "archive_command"])
+@pytest.mark.parametrize("value", ["hunter2", "sshpass -p hunter2 scp %p far:\n"])
+def test_import_writes_no_text_that_may_be_a_secret(machines: AnsweringMachines, name: str, value: str) -> None:
+    has(machines, parameters(**{name: value}))
+    assert "hunter2" not in machines.run("apply", "--dry-run") + machines.run("import") + DESCRIPTION.read_text()
     assert machines.apply("--dry-run")["differences"] == []
+
+
+def test_import_keeps_the_text_that_the_operator_has_written(machines: AnsweringMachines) -> None:
+    describe(dynamic=parameters(**{"app.motto": "be brave"}))
+    machines.apply()
+    has(machines, parameters(**{"app.motto": "be brave", "app.jwt": "hunter2"}))
+    machines.run("import")
+    assert described()["dynamic"] == parameters(**{"app.motto": "be brave", "app.jwt": "!secret app-jwt"})
 
 
 def test_import_writes_no_supplied_secret_that_only_a_failed_apply_has_named(machines: AnsweringMachines) -> None:
@@ -318,6 +329,22 @@ def test_the_conversion_keeps_a_key_out_of_git(machines: AnsweringMachines) -> N
     machines.apply()
     assert "hunter2" not in DESCRIPTION.read_text()
     assert "app.api_key: hunter2" in read("db1").secrets["settings"]
+
+
+def test_the_converted_file_and_its_secrets_rebuild_the_settings(machines: AnsweringMachines) -> None:
+    write_former_format(without="generations")
+    (DIRECTORY / "settings.yml").write_text(
+        "postgresql:\n  # The login was robin/hunter2.\n  callbacks:\n    on_start: >\n      sshpass -p hunter2 true\n"
+        "  parameters: {app.jwt: hunter2, log_statement: ddl}\n"
+    )
+    settings = yaml.safe_load((DIRECTORY / "settings.yml").read_text())
+    assert "total loss needs them: secrets/callbacks-on_start, secrets/app-jwt" in machines.run("apply")
+    assert "hunter2" not in DESCRIPTION.read_text()
+    assert "log_statement: ddl" in DESCRIPTION.read_text()
+    Path("new/secrets").mkdir(parents=True)
+    for name in ("cluster.yml", "secrets/callbacks-on_start", "secrets/app-jwt"):
+        shutil.copy(DIRECTORY / name, Path("new", name))
+    assert yaml.safe_load(Machines().apply(Path("new")).secrets["settings"]) == settings
 
 
 def test_import_describes_a_running_cluster_without_its_secrets(machines: AnsweringMachines) -> None:

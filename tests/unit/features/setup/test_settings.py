@@ -250,7 +250,7 @@ def test_a_misnamed_file_is_not_ignored(name: str) -> None:
 def test_a_file_of_settings_is_kept_when_the_description_takes_its_place() -> None:
     SETTINGS.write_text("tags: {a: 1}  # for HAProxy\n")
     assert "takes the place of settings.yml" in run("continue").output
-    assert DESCRIPTION.read_text().endswith("local:\n  tags: {a: 1}  # for HAProxy\n")
+    assert DESCRIPTION.read_text().endswith("local:\n  tags:\n    a: 1\n")
     assert (files()["former/settings.yml"], SETTINGS.exists()) == (b"tags: {a: 1}  # for HAProxy\n", False)
 
 
