@@ -27,8 +27,10 @@ class Ledger(Struct, frozen=True, kw_only=True):
     """Increases with each write."""
     state: State
     """The state that the last `apply` has begun to install. It has no machine's key."""
-    applied: tuple[dict[str, Any], ...] = ()
-    """The data of the descriptions that were applied completely, oldest first."""
+    history: tuple[dict[str, Any], ...] = ()
+    """The data of the descriptions that `apply` has begun to install, oldest first."""
+    applied: dict[str, Any] = field(default_factory=dict)
+    """The data of the last description that was applied completely."""
     choices: dict[str, Any] = field(default_factory=dict)
     """The `failover_time` and `replication` that the dynamic configuration has last got. `state` may be ahead of it."""
 
@@ -38,6 +40,12 @@ def applied_choices(ledger: Ledger | None, installed: Plan) -> dict[str, Any]:
     if ledger and ledger.choices:
         return ledger.choices
     return {"failover_time": installed.failover_time, "replication": installed.replication}
+
+
+def description_revision(ledger: Ledger | None, installed: Plan) -> int:
+    """Return the revision that the cluster has reached. A bundle that was installed by hand may have raised it."""
+    latest = ledger.history[-1] if ledger and ledger.history else {}
+    return max(installed.description_revision, int(latest.get("revision", 0)))
 
 
 class Holdings(Struct, frozen=True, kw_only=True):

@@ -161,7 +161,7 @@ class TestTwoCheckouts:
         await_work_mem(cluster, "7MB")
         assert cluster.differences(OWN, 0) == {}
         cluster.start_job("main~")
-        assert "undoes the last change of dynamic.postgresql.parameters.work_mem" in cluster.refusal(JOB)
+        assert "undoes a change of dynamic.postgresql.parameters.work_mem" in cluster.refusal(JOB)
         cluster.assert_applied_once(OWN)
 
     def test_an_edit_of_the_dcs_is_drift_and_a_conflict_is_refused(self, cluster: RemoteCluster) -> None:
@@ -180,9 +180,9 @@ class TestTwoCheckouts:
         assert "11MB in the cluster" in cluster.setup(JOB, "apply")
         for machine in cluster.members.values():
             machine.wait_for(f"{RULES} | grep '{rule}'", 60)
-        assert "undoes the last change of local.postgresql.pg_hba" in cluster.refusal(OWN)
+        assert "undoes a change of local.postgresql.pg_hba" in cluster.refusal(OWN)
         cluster.setup(OWN, "add-clients 10.1.0.0/16")  # This raises the revision.
-        assert "undoes the last change of local.postgresql.pg_hba" in cluster.refusal(OWN)
+        assert "undoes a change of local.postgresql.pg_hba" in cluster.refusal(OWN)
         add_rules(cluster.client, rule)
         cluster.setup(OWN, "apply")
         for machine in cluster.members.values():

@@ -209,8 +209,7 @@ def _is_outdated(known: OtherSite, files: Contents, other: State | None, newest:
         return bool(left & set(keys.members.values()))
     if stored_contents.FORMER_PLAN in files.replaced and files.known:
         return not revisions.includes(files.known, other.plan)
-    applied = newest.applied if newest else ()
-    revision = max(other.plan.description_revision, applied[-1].get("revision", 0) if applied else 0)
-    return keys.revision < revision or (
-        keys.revision == revision and bool(history.undone_keys(files.description.data, applied))
-    )
+    revision = ledger.description_revision(newest, other.plan)
+    undone = history.undone_keys(files.description.data, newest.history if newest else (), seen=())
+    concerns_this_site = any(key.startswith(("members.", "ports.")) for key in undone)
+    return keys.revision < revision or (keys.revision == revision and concerns_this_site)

@@ -99,7 +99,7 @@ def _current_contents(directory: Path, record: Record) -> contents.Contents:
         if known and revisions.includes(known, installed) and known.recoveries >= installed.recoveries:
             return stored
         holdings, description = ledger.read(record), stored.description
-        is_applied = holdings.ledger is not None and holdings.ledger.applied[-1:] == (description.data,)
+        is_applied = holdings.ledger is not None and holdings.ledger.applied == description.data
         is_current = is_applied and description.keys.revision >= installed.description_revision
         if is_current and Authority.read(directory).knows(holdings.installed):
             return rebuild.from_member(directory, stored, record)

@@ -1,6 +1,7 @@
 """Derives the state that `apply` installs from the description and from what the machines have."""
 
 from collections.abc import Collection, Mapping
+from contextlib import suppress
 from typing import Any
 
 from msgspec.structs import replace
@@ -67,9 +68,13 @@ class Target:
             guards.check_repository(self.description, base, self.state)
 
     @property
-    def applied(self) -> tuple[dict[str, Any], ...]:
-        """The data of the descriptions that were applied so far, oldest first."""
-        return self.ledger.applied if self.ledger else ()
+    def applied(self) -> dict[str, Any]:
+        """The data of the last description that was applied completely. They are empty if there is none."""
+        return self.ledger.applied if self.ledger else {}
+
+    @property
+    def _history(self) -> tuple[dict[str, Any], ...]:
+        return self.ledger.history if self.ledger else ()
 
     def installed_description(self) -> dict[str, Any]:
         """Return the data that describe the installed state, for a cluster that has no applied description."""
@@ -109,26 +114,22 @@ class Target:
 
     def _check_current(self, installed: State) -> None:
         """Refuse a description that would undo a change which another copy of the directory has applied."""
-        description, contents = self.description, self._contents
-        last = self.applied[-1] if self.applied else {}
-        own, revision = description.keys.revision, max(installed.plan.description_revision, last.get("revision", 0))
+        description, seen = self.description, history.seen(self._contents.directory)
+        own, revision = description.keys.revision, ledger.description_revision(self.ledger, installed.plan)
         remedy = f"{guards.OUTDATED}. If you mean to go back, set revision to {max(revision, own) + 1}"
         if own < revision:
             problem = f"This file is outdated, because the cluster has revision {revision}"
             description.refuse("revision", f"{problem}. {remedy}")
-        if description.data != last:
+        if description.data != self.applied:
             self._check_former_format(installed)
-        undone = ", ".join(history.undone_keys(description.data, self.applied))
+        undone = ", ".join(history.undone_keys(description.data, self._history, seen))
         if not undone:
             return
-        # The commands raise the revision. That proves nothing if they have never met the applied description.
-        seen = history.seen(contents.directory)
-        knows_last, is_from_command = history.entry(last) in seen, history.has_revision(seen, own)
-        if own == revision or (is_from_command and not knows_last):
-            problem = f"This file may be outdated, because it undoes the last change of {undone}"
+        # A revision that this copy's commands have raised is no decision of the operator.
+        if own == revision or history.has_revision(seen, own):
+            problem = f"This file may be outdated, because it undoes a change of {undone}"
             description.refuse("revision", f"{problem}. {remedy}")
-        if not knows_last:
-            self.warnings.append(f"{FILE} undoes the last change of {undone}.")
+        self.warnings.append(f"{FILE} undoes a change of {undone}.")
 
     def _check_former_format(self, installed: State) -> None:
         """Refuse an outdated directory of an earlier release. A copy from git lacks the files that have secrets."""
@@ -187,19 +188,22 @@ class Target:
 
     def record_success(self) -> None:
         """Tell the members that the description is in effect."""
-        applied = self.applied
-        if not applied and self.installed is not None:  # An outdated file can also undo the first recorded change.
-            applied = (self.installed_description(),)
-        if applied[-1:] != (self.description.data,):
-            applied = (*applied, self.description.data)
-        self._write_ledger(applied[-history.LENGTH :], ledger.applied_choices(None, self.state.plan))
+        self._write_ledger(self.description.data, ledger.applied_choices(None, self.state.plan))
+        # If another copy returns to a description that this one has had before, that is a new change.
+        with suppress(SetupError):  # `store` has warned of a directory that cannot be written.
+            changes = Changes()
+            history.remember(changes, self._contents.directory, self.description.data, forget_others=True)
+            changes.make()
 
-    def _write_ledger(self, applied: tuple[dict[str, Any], ...], choices: dict[str, Any]) -> None:
-        state = replace(self.state, pairs={})
-        if self.ledger is None:
-            self.ledger = Ledger(serial=1, state=state, applied=applied, choices=choices)
-        elif (self.ledger.state, self.ledger.applied, self.ledger.choices) != (state, applied, choices):
-            self.ledger = replace(
-                self.ledger, serial=self.ledger.serial + 1, state=state, applied=applied, choices=choices
-            )
+    def _write_ledger(self, applied: dict[str, Any], choices: dict[str, Any]) -> None:
+        begun = self._history
+        if not begun and self.installed is not None:  # An outdated file can also undo the first recorded change.
+            begun = (self.installed_description(),)
+        if begun[-1:] != (self.description.data,):
+            begun = (*begun, self.description.data)[-history.LENGTH :]
+        serial, state = self.ledger.serial if self.ledger else 0, replace(self.state, pairs={})
+        new = Ledger(serial=serial, state=state, history=begun, applied=applied, choices=choices)
+        if new != self.ledger:
+            self.ledger = replace(new, serial=serial + 1)
+        assert self.ledger is not None
         self._held.store(self.ledger)

@@ -1,4 +1,7 @@
-"""Recognizes a description that would undo a later one, because it comes from an outdated copy of the directory."""
+"""Recognizes a description that would undo a later one, because it comes from an outdated copy of the directory.
+
+The members keep the descriptions that `apply` has begun to install, and each copy notes those that it has seen. A copy
+may undo the changes up to the latest description that it has seen. Any later change may be unknown to its operator."""
 
 import hashlib
 import json
@@ -11,9 +14,9 @@ from ..changes import Changes, read_text
 Data = Mapping[str, Any]
 
 LENGTH = 50
-"""The number of applied descriptions that the members keep."""
+"""The number of descriptions that the members keep."""
 FILE = ".history"
-"""The descriptions with which the commands have worked in one copy of the directory. Git ignores this file."""
+"""The descriptions that one copy of the directory has seen since its last complete `apply`. Git ignores this file."""
 
 
 def entry(data: Data) -> str:
@@ -30,8 +33,8 @@ def has_revision(entries: Sequence[str], revision: int) -> bool:
     return any(each.startswith(f"{revision} ") for each in entries)
 
 
-def remember(changes: Changes, directory: Path, *descriptions: Data) -> None:
-    entries = list(dict.fromkeys((*seen(directory), *map(entry, descriptions))))
+def remember(changes: Changes, directory: Path, *descriptions: Data, forget_others: bool = False) -> None:
+    entries = list(dict.fromkeys((*(() if forget_others else seen(directory)), *map(entry, descriptions))))
     changes.file(directory / FILE, "".join(f"{each}\n" for each in entries[-LENGTH:]), 0o644)
 
 
@@ -42,29 +45,25 @@ class _Key(NamedTuple):
     item: str | None = None
 
 
-def _values(data: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[_Key, Any]]:
-    if isinstance(data, Mapping):
+def _values(data: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[_Key, str]]:
+    """Yield each value as JSON. A list also counts as a whole, because the order of its items may matter."""
+    if isinstance(data, Mapping) and (data or not path):
         for name, value in data.items():
             yield from _values(value, (*path, name))
-    elif isinstance(data, list):
-        yield from ((_Key(path, json.dumps(item, sort_keys=True)), item) for item in data)
     elif path != ("revision",):
-        yield _Key(path), data
+        yield _Key(path), json.dumps(data, sort_keys=True)
+        if isinstance(data, list):
+            yield from ((_Key(path, json.dumps(item, sort_keys=True)), "listed") for item in data)
 
 
-def undone_keys(wanted: Data, applied: Sequence[Data]) -> list[str]:
-    """Return the keys of the latest changes if `wanted` lacks all of them, and otherwise nothing.
+def undone_keys(wanted: Data, history: Sequence[Data], seen: Sequence[str]) -> list[str]:
+    """Return the keys that `wanted` gives an earlier value, or omits again, although it has not seen their change.
 
-    `applied` has the descriptions so far, oldest first. An outdated file lacks all changes since one of them, whatever
-    else was edited in it."""
-    if not applied or wanted == applied[-1]:
+    `history` has the members' descriptions, oldest first, and `seen` the entries of the copy with `wanted`."""
+    if not history:
         return []
-    new, latest = dict(_values(wanted)), dict(_values(applied[-1]))
-    for earlier in reversed(applied[:-1]):
-        old = dict(_values(earlier))
-        changed = [key for key in old | latest if old.get(key) != latest.get(key)]
-        if changed and all(new.get(key) == old.get(key) for key in changed):
-            return sorted({".".join(key.path) for key in changed})
-        if not changed and wanted == earlier:  # Only the order of a list has changed, as that of the rules of pg_hba.
-            return [name for name in earlier if earlier[name] != applied[-1].get(name)]
-    return []
+    last_seen = max((number for number, each in enumerate(history) if entry(each) in seen), default=0)
+    new = dict(_values(wanted))
+    *earlier, latest = (dict(_values(each)) for each in history[last_seen:])
+    changed = (key for key in new | latest if new.get(key) != latest.get(key))
+    return sorted({".".join(key.path) for key in changed if any(old.get(key) == new.get(key) for old in earlier)})

@@ -46,7 +46,7 @@ def descriptions(
     data: Mapping[str, Any], plan: Plan, ledger: Ledger | None, installed: Plan, secrets: Mapping[str, str]
 ) -> tuple[Described, Described]:
     """Return what a description's data and plan say, and what the last applied description has said."""
-    last = ledger.applied[-1] if ledger and ledger.applied else {}
+    last = ledger.applied if ledger else {}
     wanted, applied = (resolved(each.get(KEY, {}), secrets) for each in (data, last))
     return Described(plan, wanted), Described(replace(plan, **applied_choices(ledger, installed)), applied)
 

@@ -15,7 +15,7 @@ from ..apply.ssh import Login
 from ..apply.target import Target
 from ..authority import Authority
 from ..changes import Changes
-from ..description import editing, reading, secret_names
+from ..description import editing, history, reading, secret_names
 from ..description.keys import FILE
 from ..plan import Member, SetupError, addresses_of, parse_host
 from ..planning import contents
@@ -106,8 +106,7 @@ def _describe(machines: _Machines) -> None:
     state, newest = ledger.newest_state(holdings), ledger.newest_ledger(holdings)
     if state is None:
         raise SetupError(f"No machine has the CA and all secrets of {cluster}")
-    applied = newest.applied if newest else ()
-    text, secrets = contents.described(state, applied[-1] if applied else {})
+    text, secrets = contents.described(state, newest.applied if newest else {})
     only_here = {name: content for name, content in secrets.items() if name not in state.all_supplied}
     described = Contents(directory, reading.parse(text, str(directory / FILE)), new_secrets=only_here)
     result = _with_drift(described, state, state, newest, machines.read_dynamic(found, cluster))
@@ -117,6 +116,7 @@ def _describe(machines: _Machines) -> None:
     authority.add_files(changes, state.ca)
     setup_directory.add_files(changes, result, authority, None)
     setup_directory.add_client_files(changes, directory, state.plan, state.plan)
+    history.remember(changes, directory, newest.applied if newest and newest.applied else described.description.data)
     if _write(machines, changes, result):
         printing.say(f"{directory / FILE} describes {cluster}.")
         if not authority.key:

@@ -98,7 +98,7 @@ class Review:
         target, installed = self._target, self._target.installed
         if installed is None or self._is_new:
             return []
-        applied = target.applied[-1] if target.applied else target.installed_description()
+        applied = target.applied or target.installed_description()
         begun = plans.describe(installed.plan, ())
         found = file_keys.differences(target.description.data, applied, begun)
         # After a failed `apply`, the previous file is a change too.

@@ -65,8 +65,7 @@ def from_member(directory: Path, stored: Contents | None, record: Record) -> Con
     state = replace(state, pairs=pairs | holdings.installed.pairs)
     if stored is not None:
         return dataclasses.replace(stored, cached=state, known=state.plan)
-    applied = holdings.ledger.applied if holdings.ledger else ()
-    text, secrets = contents.described(state, applied[-1] if applied else {})
+    text, secrets = contents.described(state, holdings.ledger.applied if holdings.ledger else {})
     return Contents(directory, reading.parse(text, str(directory / FILE)), state, state.plan, secrets)
 
 

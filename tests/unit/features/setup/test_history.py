@@ -22,8 +22,11 @@ UNDONE = {
     "another value for a new key": ([{}, {"a": 2}], {"a": 3}, []),
     "without a new key": ([{}, {"a": {"b": 2}}], {}, ["a.b"]),
     "with a removed key": ([{"a": 1}, {}], {"a": 1}, ["a"]),
-    "half of the last change": ([{"a": 1, "b": 1}, {"a": 2, "b": 2}], {"a": 1, "b": 2}, []),
-    "an older change alone": ([{}, {"a": 1}, {"a": 1, "b": 1}], {"b": 1}, []),
+    "half of the last change": ([{"a": 1, "b": 1}, {"a": 2, "b": 2}], {"a": 1, "b": 2}, ["a"]),
+    "an older change alone": ([{}, {"a": 1}, {"a": 1, "b": 1}], {"b": 1}, ["a"]),
+    "without a key of the first file": ([{"a": 1}, {"a": 1, "b": 1}], {"b": 1}, []),
+    "without a new null": ([{}, {"a": None}], {}, ["a"]),
+    "without a new empty entry": ([{}, {"slots": {"a": {}}}], {}, ["slots.a"]),
     "two changes behind": ([{"a": 1}, {"a": 2}, {"a": 3}], {"a": 1}, ["a"]),
     "an edit after a rollback": ([{"a": 1}, {"a": 2}, {"a": 1}], {"a": 1, "b": 1}, []),
     "a further item": ([{"a": [1]}, {"a": [1, 2]}], {"a": [1, 2, 3]}, []),
@@ -35,7 +38,13 @@ UNDONE = {
 
 @pytest.mark.parametrize(("applied", "wanted", "expected"), UNDONE.values(), ids=UNDONE)
 def test_the_keys_that_a_description_undoes(applied: list[Any], wanted: Any, expected: list[str]) -> None:
-    assert history.undone_keys(wanted, applied) == expected
+    assert history.undone_keys(wanted, applied, []) == expected
+
+
+@pytest.mark.parametrize(("last_seen", "expected"), [(0, ["a", "b"]), (1, ["b"]), (2, [])])
+def test_a_copy_may_undo_the_changes_that_it_has_seen(last_seen: int, expected: list[str]) -> None:
+    applied = [{}, {"a": 1}, {"a": 1, "b": 1}]
+    assert history.undone_keys({}, applied, [history.entry(applied[last_seen])]) == expected
 
 
 def state(plan: Plan, password: str) -> State:

@@ -117,7 +117,7 @@ def test_machines_are_repaired_without_a_dcs(machines: AnsweringMachines) -> Non
     assert WORK_MEM in machines.apply("--dry-run", code=3)["warnings"][0]
     assert "The DCS is down" in machines.apply(code=1)["error"]
     assert machines.request("install")
-    assert "dynamic" not in machines.ledger.applied[-1]
+    assert "dynamic" not in machines.ledger.applied
 
 
 def test_a_new_cluster_that_waits_for_a_restore_gets_its_settings_later(machines: AnsweringMachines) -> None:
@@ -130,7 +130,7 @@ def test_a_new_cluster_that_waits_for_a_restore_gets_its_settings_later(machines
     assert "After the restore" in document["next_steps"][0]["text"]
     assert [each["needs_restart"] for each in document["differences"]] == [False, None]
     assert machines.request("install").first_parameters == {"max_connections": 200}
-    assert machines.ledger.applied == ()
+    assert machines.ledger.applied == {}
 
 
 def test_a_pause_refuses_only_dynamic_changes(machines: AnsweringMachines) -> None:
@@ -353,7 +353,7 @@ def test_import_describes_a_running_cluster_without_its_secrets(machines: Answer
     has(machines, parameters(work_mem="8MB", jit="off"))
     machines.run("import", "192.0.2.12", "--directory", "new")
     assert {path.name for path in Path("new").iterdir()} == {
-        *("cluster.yml", "ca.pem", ".gitignore", "haproxy.cfg", "pg_service.conf")
+        *("cluster.yml", "ca.pem", ".gitignore", ".history", "haproxy.cfg", "pg_service.conf")
     }
     assert described(Path("new"))["dynamic"] == parameters(work_mem="8MB", jit="off")
     assert machines.apply("--dry-run", "--directory", "new")["differences"] == []

@@ -152,17 +152,51 @@ def test_an_edit_is_undone_only_with_a_higher_revision(machines: Machines) -> No
     describe(clients=["all"])
     machines.apply(DIRECTORY)
     describe(JOB, memory="1GB")
-    with pytest.raises(SetupError, match=r"undoes the last change of clients.* set revision to 1"):
+    with pytest.raises(SetupError, match=r"undoes a change of clients.* set revision to 1"):
         machines.target(JOB)
     describe(JOB, revision=1)
     assert machines.apply(JOB).plan.clients == ("samenet",)
+
+
+def test_a_file_with_only_a_part_of_the_later_changes_is_refused(machines: Machines) -> None:
+    describe(clients=["all"])
+    machines.apply(DIRECTORY)
+    describe(memory="1GB")
+    machines.apply(DIRECTORY)
+    describe(JOB, memory="1GB")
+    with pytest.raises(SetupError, match="undoes a change of clients\\."):
+        machines.target(JOB)
+    assert machines.target(JOB, force=True).state.plan.clients == ("samenet",)
+
+
+def test_only_the_copy_whose_apply_has_failed_may_take_its_change_back(machines: Machines) -> None:
+    describe(JOB, clients=["all"])
+    failed = machines.target(JOB)
+    failed.store()
+    machines.take_ledger(failed)
+    with pytest.raises(SetupError, match="undoes a change of clients"):
+        machines.target(DIRECTORY)
+    pull()
+    assert machines.apply(JOB).plan.clients == ("samenet",)
+
+
+def test_one_directory_is_edited_back_and_forth_but_does_not_undo_the_same_edit_of_another(machines: Machines) -> None:
+    for network in ("all", "samenet", "all", "samenet"):
+        describe(clients=[network])
+        assert machines.target(DIRECTORY).warnings == []
+        machines.apply(DIRECTORY)
+    machines.apply(JOB)
+    describe(JOB, clients=["all"])
+    machines.apply(JOB)
+    with pytest.raises(SetupError, match="undoes a change of clients"):
+        machines.target(DIRECTORY)
 
 
 def test_the_commands_of_an_outdated_original_do_not_make_it_current(machines: Machines) -> None:
     describe(JOB, clients=["all"])
     machines.apply(JOB)
     run("set-pooler")
-    with pytest.raises(SetupError, match="undoes the last change of clients"):
+    with pytest.raises(SetupError, match="undoes a change of clients"):
         machines.target(DIRECTORY)
 
 
@@ -173,10 +207,10 @@ def test_a_checkout_whose_commands_have_outrun_the_revision_is_refused(machines:
     for size in ("5", "6"):
         run("set-pooler", "--pool-size", size, "--directory", str(JOB))
     describe(JOB, **edit)
-    with pytest.raises(SetupError, match=r"undoes the last change of clients.* set revision to 3"):
+    with pytest.raises(SetupError, match=r"undoes a change of clients.* set revision to 3"):
         machines.target(JOB)
     describe(JOB, revision=3)
-    assert machines.target(JOB).warnings == ["cluster.yml undoes the last change of clients."]
+    assert machines.target(JOB).warnings == ["cluster.yml undoes a change of clients."]
 
 
 def test_a_current_checkout_may_undo_the_last_change_and_leave_that_to_a_job(machines: Machines) -> None:
@@ -199,7 +233,7 @@ def test_the_first_change_of_a_cluster_without_a_ledger_is_not_undone() -> None:
     pull()
     describe(clients=["10.1.0.0/16"])
     machines.apply(DIRECTORY)
-    with pytest.raises(SetupError, match="undoes the last change of clients"):
+    with pytest.raises(SetupError, match="undoes a change of clients"):
         machines.target(JOB)
 
 
