@@ -113,8 +113,8 @@ class Held:
             session.send(new)
             report = session.receive()
             if report is None or report.error:
-                problem = report.error if report else "The connection that locks it was lost"
-                raise SetupError(f"{member.name} ({member.host}): {problem}\nRepeat the command.")
+                problem = report.error if report else "The connection that locks it was lost. Repeat the command"
+                raise SetupError(f"{member.name} ({member.host}): {problem}")
 
 
 @contextmanager

@@ -62,6 +62,7 @@ class Target:
         plan, passwords = self._link.linked(plan, base)
         self.warnings += self._link.warnings
         self.state = self._advanced(base, plan, passwords)
+        self.warnings += setup_directory.password_warnings(contents, self.state, self.installed)
         # A change that the directory's copy has, but no member, can be withdrawn.
         keeps_backups = self.installed is not None and not guards.loses_backups(self.installed, self.state)
         if base is not None and not keeps_backups:
@@ -183,6 +184,9 @@ class Target:
                 contents.directory, contents.description, state if keeps_copy else None, state.plan
             )
         installed = self.installed or self.state
+        if not keeps_copy and state.plan.password_serial != installed.plan.password_serial:
+            text = f"To refresh secrets/ in the directory that has created the cluster, fetch {FILE} there, and run:"
+            printing.add_step("afterwards", text, patronictl("setup apply"))
         self._write_ledger(self.applied, ledger.applied_choices(self.ledger, installed.plan))
         self._link.announce(self.state)
 

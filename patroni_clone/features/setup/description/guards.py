@@ -52,6 +52,14 @@ def loses_backups(previous: State, state: State) -> bool:
     return (old.location, old.host) != (new.location, new.host) or len(passphrases) > 1
 
 
+def repository_name(plan: Plan) -> str:
+    """Return the value of `replaces` for a plan's repository. It has everything that its backups depend on."""
+    assert plan.repository is not None
+    server = f" at {plan.repository.host}" if plan.repository.host else ""
+    passphrase = f" with {plan.secret_name('backup-passphrase')}" if plan.repository.encrypted else ""
+    return f"{plan.repository.location}{server}{passphrase}"
+
+
 def check_repository(description: Description, previous: State, state: State) -> None:
     old, wanted = previous.plan.repository, description.keys.repository
     if old is None or not loses_backups(previous, state):
@@ -62,10 +70,13 @@ def check_repository(description: Description, previous: State, state: State) ->
             f"The cluster has the repository {old.location}, which is missing here. {OUTDATED}, or write the key "
             f"repository again. To stop the backups, run: {patronictl('backup disable')}",
         )
-    if wanted.replaces != old.location:
+    name = repository_name(previous.plan)
+    if name == repository_name(state.plan):
+        description.refuse("repository", "The file of the passphrase has changed. Restore it, or use a new name")
+    if wanted.replaces != name:
         description.refuse(
             "repository",
             f"The cluster has the repository {old.location}. With another location, server or passphrase, it can no "
             "longer restore the backups there. To begin a new repository in an empty location, add this line below "
-            f"repository: replaces: {old.location}",
+            f"repository: replaces: {name}",
         )

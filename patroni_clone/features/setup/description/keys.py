@@ -73,7 +73,7 @@ class RepositoryKeys(StorageKeys, frozen=True):
     backup_from: Literal["primary", "standby"] | None = None
     backup_port: _AnyPort | None = None
     replaces: str = ""
-    """The location of the previous repository, whose backups the operator gives up."""
+    """The previous repository, whose backups the operator gives up; see `guards.repository_name`."""
 
 
 class SourceKeys(StorageKeys, frozen=True, kw_only=True):

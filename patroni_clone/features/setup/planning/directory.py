@@ -2,7 +2,7 @@
 
 import dataclasses
 import os
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 from msgspec import Struct
@@ -12,7 +12,7 @@ from ....domain.advice import patronictl
 from .. import clients, hba, printing, readers
 from ..authority import CA_FILE, KEY_FILE, Authority
 from ..bundle import OWN_SECRETS, STATE_FILE, SecretName, encode, generated_secrets, repository_secrets
-from ..changes import Changes, entries, is_generated
+from ..changes import Changes, entries, is_generated, read_text
 from ..description import editing, guards, history, plans, reading, secret_names
 from ..description.keys import FILE
 from ..plan import Plan, SetupError
@@ -115,6 +115,8 @@ def write_directory(
     authority, state = Authority.read(directory), None
     if before is None or before.cached is not None:
         state = _next_state(contents, plan, authority, issuance, supplied)
+        for warning in password_warnings(contents, state, contents.cached):
+            printing.warn(warning)
 
     changes = Changes()
     changes.directory(directory, 0o700, adopt=stored is None)
@@ -157,7 +159,7 @@ def _edited(before: Contents, stored: Plan, plan: Plan, supplied: Supplied, *, l
     if supplied.other_site:
         new["other_site"] = supplied.other_site
     if supplied.replaces_repository and stored.repository:
-        new["repository"]["replaces"] = stored.repository.location
+        new["repository"]["replaces"] = guards.repository_name(stored)
     text = editing.edited(before.description.text, old, new) if old != new else before.description.text
     contents = stored_contents.with_text(before, text, secrets)
     settings = supplied.settings
@@ -212,6 +214,22 @@ def _next_state(contents: Contents, plan: Plan, authority: Authority, issuance: 
     if previous is not None:
         guards.check_repository(description, previous, state)
     return authority.certified(state, state.plan.machines, days)
+
+
+def password_warnings(contents: Contents, state: State, previous: State | None) -> Iterator[str]:
+    """Yield a warning if a file in secrets/ has neither the next nor the previous password."""
+    wrong = []
+    for name in generated_secrets(state.plan):
+        present = read_text(path) if os.path.isfile(path := contents.directory / "secrets" / name) else None
+        if present not in (None, state.secrets[name], previous.secrets.get(name) if previous else None):
+            wrong.append(f"secrets/{name}")
+    if wrong:
+        result = "rewrites them, and secrets/pgpass" if contents.cached or previous is None else "ignores them"
+        yield (
+            f"these files in {contents.directory} do not have the cluster's passwords: {', '.join(wrong)}. They were "
+            f"edited, or another copy has changed the passwords. `setup` {result}. Only this command changes a "
+            f"password: {patronictl('setup change-passwords')}"
+        )
 
 
 def add_files(changes: Changes, contents: Contents, authority: Authority, state: State | None) -> None:

@@ -37,5 +37,6 @@ def change_passwords(directory: Path, names: Collection[str], *, dry_run: bool) 
             "connections, but cannot open new ones."
         )
     if new:
-        place = directory / "secrets" if written.cached else f"the members' secrets/ below {machine.CONFIG_DIR}"
-        printing.add_step("afterwards", f"Give your own programs the new passwords from {place}.")
+        note = f"{directory / 'secrets'} has them once `apply` has run in that directory." if written.cached else ""
+        text = f"Give your own programs the new passwords from the members' secrets/ below {machine.CONFIG_DIR}."
+        printing.add_step("afterwards", text, note=note)

@@ -21,14 +21,19 @@ from testbed.clusters.setup_directory import CREATE, files, install_files, read,
 from tests.support.book import TOP
 
 SSH = f"""#!{sys.executable}
-import os, sys
+import os, resource, sys
 sys.path.insert(0, {str(TOP)!r})
 import msgspec
 from patroni_clone.features.setup.apply import holding, messages
 
 holding._LOCK_DIRECTORY, holding._SILENCE_SECONDS = os.getcwd(), int(os.environ.get("SILENCE", 60))
+if os.path.exists("full"):
+    resource.setrlimit(resource.RLIMIT_FSIZE, (0, 0))
 request = msgspec.json.decode(sys.stdin.buffer.readline(), type=messages.Request)
-messages.send(getattr(holding, sys.argv[-1])(request))
+try:
+    messages.send(getattr(holding, sys.argv[-1])(request))
+except holding.SetupError as error:
+    messages.send(messages.Report(error=error.message))
 """
 
 
@@ -77,6 +82,17 @@ def test_a_silent_command_loses_the_lock_and_stores_nothing(record: Record, monk
         with pytest.raises(SetupError, match="The connection that locks it was lost"):
             silent.store(new_ledger(silent))
     assert ledger.read(record).ledger is None
+
+
+@pytest.mark.usefixtures("record")
+def test_a_ledger_that_cannot_be_written_gets_one_remedy() -> None:
+    Path("full").touch()
+    with held() as holder, pytest.raises(SetupError) as refusal:
+        holder.store(new_ledger(holder))
+    assert refusal.value.message == (
+        f"db1 (192.0.2.11): Cannot create {os.path.abspath('etc/ledger.json')}: File too large. Correct that, and "
+        "repeat the command"
+    )
 
 
 def test_heartbeats_keep_the_lock_and_the_ledger_is_private(record: Record, monkeypatch: pytest.MonkeyPatch) -> None:

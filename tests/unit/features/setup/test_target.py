@@ -96,8 +96,36 @@ def test_a_higher_generation_changes_the_password_once_and_reaches_the_original(
     new = machines.apply(JOB).secrets
     assert [name for name in old if old[name] != new[name]] == ["superuser"]
     pull(JOB, DIRECTORY)
+    [warning] = machines.target(DIRECTORY).warnings
+    assert "do not have the cluster's passwords: secrets/superuser." in warning
     assert machines.apply(JOB).secrets == machines.apply(DIRECTORY).secrets == new
     assert files()["secrets/superuser"].decode() == new["superuser"]
+    assert new["superuser"].strip() in files()["secrets/pgpass"].decode()
+    run("change-passwords")
+    assert machines.target(DIRECTORY).warnings == []
+
+
+def test_an_edit_of_a_generated_password_is_reported_when_it_is_overwritten(machines: Machines) -> None:
+    (DIRECTORY / "secrets/rewind").write_text("mine\n")
+    assert "passwords: secrets/rewind. They were edited" in machines.target(DIRECTORY).warnings[0]
+    assert "passwords: secrets/rewind. They were edited" in run("continue").output
+    assert files()["secrets/rewind"].decode() == read("db1").secrets["rewind"]
+    assert "They were edited" not in run("change-passwords").output
+
+
+def test_replaces_admits_only_the_change_that_it_names(machines: Machines) -> None:
+    Path("word").write_text("second")
+    run("set-repository", "/backup", "--passphrase-file", "word", "--force")
+    machines.apply(DIRECTORY)
+    repository = described()["repository"] | {"passphrase": "!secret third"}
+    (DIRECTORY / "secrets/third").write_text("third\n")
+    describe(repository=repository)
+    with pytest.raises(SetupError, match=r"replaces: /backup with backup-passphrase-1$"):
+        machines.target(DIRECTORY)
+    describe(repository=repository | {"replaces": "/backup with backup-passphrase-1"})
+    assert machines.apply(DIRECTORY).secrets["backup-passphrase"] == "third\n"
+    (DIRECTORY / "secrets/third").write_text("fourth\n")
+    assert "Restore it, or use a new name" in run("continue", code=1).output
 
 
 def test_another_copy_repeats_an_interrupted_change_with_the_pending_password(machines: Machines) -> None:
