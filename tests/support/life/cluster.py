@@ -16,6 +16,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from tests.support.book import shell_blocks
+from tests.support.description_file import add_rules
 from tests.support.life.application import CLIENT, DEBIAN_CLUSTER, SLOT, TABLE, VIRTUAL_IP, Application
 from tests.support.systemd import INSTALL_SSH, PACKAGE, Machine, Machines, on_all
 
@@ -38,10 +39,8 @@ install -d -o postgres -g postgres -m 700 /backup /srv/ssd
 echo '/share/backup /backup none bind' >>/etc/fstab
 """
 OPTIONS = f"--repository /backup --virtual-ip {VIRTUAL_IP} --clients 10.1.0.0/16 --memory 512MB"
-_SETTINGS = f"postgresql:\n  pg_hba:\n  - hostssl shop shop,cdc {CLIENT}/32 scram-sha-256\n"
-"""Only this rule admits the client, which is outside the network of `--clients`.
-
-It is written to settings.yml, because earlier releases create this cluster too. `apply` moves it into cluster.yml."""
+_RULE = f"hostssl shop shop,cdc {CLIENT}/32 scram-sha-256"
+"""Only this rule admits the client, which is outside the network of `--clients`."""
 _PARAMETERS = "-p wal_level=logical -p shared_preload_libraries=pg_stat_statements"
 SCHEMA = f"""
 CREATE ROLE shop LOGIN PASSWORD 'robin';
@@ -131,7 +130,12 @@ class Cluster:
     def create(self, dcs: str) -> None:
         """Create the cluster and the schema, and start the application."""
         output = self.run(self.create_command(dcs))
-        self.home.run("cd patroni-setup; cat >settings.yml; sync settings.yml; install ca.pem /share", stdin=_SETTINGS)
+        if self.home.attempt("test -e patroni-setup/cluster.yml").returncode == 0:
+            add_rules(self.home, _RULE, directory="patroni-setup")
+        else:  # An earlier release has written the directory.
+            settings = f"postgresql:\n  pg_hba:\n  - {_RULE}\n"
+            self.home.run("cd patroni-setup; cat >settings.yml; sync settings.yml", stdin=settings)
+        self.home.run("install patroni-setup/ca.pem /share")
         output += self.follow("start.md", "3. Install the bundles")
         self.on_all("install -d -o postgres -g postgres -m 700 /srv/ssd/shop")
         self.sql(self.members[self.primary()], SCHEMA, "postgres")
