@@ -10,8 +10,8 @@ from ....config.redact import concealed, suggests_key
 from ....domain.hba_fields import fields
 
 _QUANTITY = re.compile(r"-?\d{1,12}(\.\d{1,6})? ?([kKMGT]i?B?|B|us|ms|s|min|h|d)?|(?i:on|off|true|false|yes|no|y|n)")
-_PATH = re.compile(r"(/[\w.{}-]+)+/?")
-_WORD = re.compile(r"[\w./:,*{}\[\]-]+")
+_PROGRAM = re.compile(r"(/[\w.{}-]+)+/?")
+_WORD = re.compile(r"[\w./:,*{}\[\]-]+|/\S+")
 _PARAMETER = re.compile(r"postgresql\.(?:parameters\w*|recovery_conf)\.(.+)")
 _PLAIN_PARAMETER = re.compile(
     r"""(auto_explain|pg_stat_statements|pgaudit)\.\w+ | cron\.(database_name|timezone)
@@ -57,7 +57,7 @@ def is_harmless(path: str, value: object) -> bool:
     is_shown = bool(concealed(value, key) == value)
     if parameter := _PARAMETER.fullmatch(key):
         if parameter[1].endswith("_command"):
-            return bool(_PATH.fullmatch(value))
+            return bool(_PROGRAM.fullmatch(value))
         return is_shown and bool(_PLAIN_PARAMETER.fullmatch(parameter[1]))
     if key in _FORMATS:
         return is_shown
@@ -66,7 +66,7 @@ def is_harmless(path: str, value: object) -> bool:
     known = schema.find(key, schema.DYNAMIC if section == "dynamic" else schema.LOCAL)
     if known is None or known.secret or known.kind == "mapping":
         return False
-    return bool((_WORD if is_shown else _PATH).fullmatch(value))  # A command is harmless only without arguments.
+    return bool((_WORD if is_shown else _PROGRAM).fullmatch(value))  # A command is harmless only without arguments.
 
 
 def _is_plain_rule(line: str) -> bool:

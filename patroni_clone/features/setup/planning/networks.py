@@ -6,10 +6,11 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from .. import printing
+from ..description import secret_names
 from ..description.keys import FILE
 from ..plan import parse_clients
 from ..settings import own_rules
-from .contents import local_settings
+from . import contents
 from .directory import require_plan, write_directory
 from .next_steps import show_next_steps
 
@@ -40,7 +41,9 @@ def enforce_hba(directory: Path, *, dry_run: bool) -> None:
             f"Warning: the rules in {FILE} will also apply to clients on the members' machines, and to those of "
             "a proxy or pooler there. Check that the rules admit them from the members' addresses."
         )
-        for rule in own_rules.trusting_members(local_settings(directory), plan):
+        files = contents.require(directory)
+        local = secret_names.partly_resolved(files.description.local.data, contents.known_secrets(files))
+        for rule in own_rules.trusting_members(local, plan):
             printing.say(f'Warning: the rule "{rule}" will then admit clients on those machines without a password.')
     if write_directory(directory, stored, plan, dry_run=dry_run):
         show_next_steps(directory, plan)

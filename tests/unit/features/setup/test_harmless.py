@@ -21,7 +21,7 @@ HARMLESS = [
     (f"{PARAMETERS}.pgaudit.log", "ddl, role"),
     (f"{PARAMETERS}.archive_command", "/bin/true"),
     ("local.postgresql.parameters.ssl_key_file", "/etc/tls/server.key"),
-    ("local.postgresql.authentication.replication.sslkey", "/etc/tls/client.key"),
+    ("local.postgresql.authentication.replication.sslkey", "/etc/tls/db@corp+1.key"),
     ("local.postgresql.callbacks.on_start", "/usr/local/bin/on-start.sh"),
     ("local.postgresql.basebackup.0.waldir", "/wal/{version}"),
     ("local.postgresql.pg_ident.0", "staff /^(.*)@EXAMPLE$ \\1"),

@@ -277,3 +277,11 @@ def test_enforcing_the_rules_warns_of_one_that_trusts_the_members_machines(netwo
     for options in (["--dry-run"], []):
         assert (f'"{rule}" will then admit' in " ".join(run("enforce-hba", *options).output.split())) == warned
     assert "trust" not in run("enforce-hba").output
+
+
+@pytest.mark.usefixtures("directory")
+def test_enforcing_the_rules_also_warns_of_one_that_the_conversion_has_made_a_secret() -> None:
+    describe(local={"postgresql": {"pg_hba": ["host all all samenet trust # for the jobs"]}})
+    as_written_by_1_6()
+    assert '"host all all samenet trust" will then admit' in " ".join(run("enforce-hba").output.split())
+    assert "!secret pg_hba-0" in (DIRECTORY / "cluster.yml").read_text()
