@@ -38,21 +38,22 @@ SELECT coalesce(nullif(pg_catalog.concat_ws(' in ', 'role ' || pg_catalog.quote_
   FROM pg_catalog.pg_db_role_setting LEFT JOIN pg_catalog.pg_roles AS r ON r.oid = setrole
   LEFT JOIN pg_catalog.pg_database AS d ON d.oid = setdatabase ORDER BY 1
 """
-# These statements run in each database, in a new session whose caches are empty. Planning a join or a sort there takes
-# longer than reading the rows. No extension has a function with an OID below 10000.
+# These statements run in each database, in a new session whose caches are empty. Planning takes longer there than
+# reading the rows, so they have no join, sort or cast, and few operators. The OIDs of pg_proc and pg_collation are 1255
+# and 3456 in every version. No extension has a function with an OID below 10000.
 _SOFTWARE = """
-SELECT 'extension', extname::text, extversion, oid, true FROM pg_catalog.pg_extension
+SELECT extname, extversion, oid, true FROM pg_catalog.pg_extension
  UNION ALL
-SELECT 'library', probin, '', (SELECT refobjid FROM pg_catalog.pg_depend
-                                WHERE classid = p.tableoid AND objid = p.oid AND deptype = 'e'), oid >= '16384'
+SELECT NULL, probin, (SELECT refobjid FROM pg_catalog.pg_depend
+                       WHERE classid = '1255' AND objid = p.oid AND deptype = 'e'), oid >= '16384'
   FROM pg_catalog.pg_proc AS p WHERE oid >= '10000' AND probin IS NOT NULL
 """
-_USES_COLLATIONS = """
-SELECT EXISTS (SELECT FROM pg_catalog.pg_attribute WHERE attrelid >= '16384' AND attcollation > '100')
-    OR EXISTS (SELECT FROM pg_catalog.pg_depend
-                WHERE refclassid = 'pg_catalog.pg_collation'::regclass::oid AND objid >= '16384')
+"""An extension's row has its name, version and OID. A function's row has no name, but its library and extension."""
+USES_COLLATIONS = """
+   EXISTS (SELECT FROM pg_catalog.pg_attribute WHERE attrelid >= '16384' AND attcollation >= '101')
+OR EXISTS (SELECT FROM pg_catalog.pg_depend WHERE refclassid = '3456' AND objid >= '16384')
 """
-"""It is false if everything has the database's default collation, whose OID is 100."""
+"""This expression is false if everything has the database's default collation, whose OID is 100."""
 _PLUGINS = """
 SELECT database::text, database = pg_catalog.current_database(), plugin::text, slot_name::text
   FROM pg_catalog.pg_replication_slots WHERE database IS NOT NULL ORDER BY 3, 4
@@ -111,7 +112,9 @@ def for_logins(ask: Ask) -> list[Requirement]:
 
 def of_database(ask: Ask) -> list[Requirement]:
     """Return the extensions, libraries, output plugins and collations that the database of `ask` uses."""
-    return [*of_catalogs(ask), *(_of_slot(plugin, slot) for _, is_own, plugin, slot in ask(_PLUGINS) if is_own)]
+    [(uses_collations,)] = ask(f"SELECT {USES_COLLATIONS}")
+    required = of_catalogs(ask, uses_collations=uses_collations)
+    return [*required, *(_of_slot(plugin, slot) for _, is_own, plugin, slot in ask(_PLUGINS) if is_own)]
 
 
 def of_slots(ask: Ask) -> dict[str, list[Requirement]]:
@@ -122,9 +125,8 @@ def of_slots(ask: Ask) -> dict[str, list[Requirement]]:
     return found
 
 
-def of_catalogs(ask: Ask) -> list[Requirement]:
-    """Return the extensions, libraries and collations that the database of `ask` uses."""
-    [(uses_collations,)] = ask(_USES_COLLATIONS)
+def of_catalogs(ask: Ask, *, uses_collations: bool) -> list[Requirement]:
+    """Return the extensions, libraries and collations of the database of `ask`, given its `USES_COLLATIONS`."""
     collations = ask(_COLLATION_LOCALES) if uses_collations else ()
     return [*_of_software(set(ask(_SOFTWARE))), *_of_locales(collations, "collation")]
 
@@ -150,16 +152,12 @@ def sorting_libraries(requirements: Iterable[Requirement]) -> set[str]:
 
 def _of_software(rows: Collection[tuple[Any, ...]]) -> list[Requirement]:
     """Return the extensions and libraries in the rows of `_SOFTWARE`, except the libraries of built-in functions."""
-    extensions = {
-        oid: Requirement(Kind.EXTENSION, name, version)
-        for kind, name, version, oid, _ in rows
-        if kind == Kind.EXTENSION
-    }
+    extensions = {oid: Requirement(Kind.EXTENSION, name, version) for name, version, oid, _ in rows if name}
     users = {oid: f"extension {each.name}" for oid, each in extensions.items()}
     libraries = {
-        Requirement(Kind.LIBRARY, name, user=users.get(extension, ""))
-        for kind, name, _, extension, is_added in rows
-        if kind == Kind.LIBRARY and name and (is_added or extension in users)
+        Requirement(Kind.LIBRARY, library, user=users.get(extension, ""))
+        for name, library, extension, is_added in rows
+        if not name and library and (is_added or extension in users)
     }
     return sorted([*extensions.values(), *libraries], key=lambda each: (each.kind, each.name, each.user))
 

@@ -66,7 +66,8 @@ _CONNECTION_LIMIT = Topic("connections").warning(
     quiet=True,
 )
 _SHOWN = 3  # A finding names at most this many databases.
-_HAS_UNLOGGED = "SELECT true FROM pg_catalog.pg_class WHERE relpersistence = 'u' LIMIT 1"  # It is quicker to plan.
+_USES = f"SELECT EXISTS (SELECT FROM pg_catalog.pg_class WHERE relpersistence = 'u'), {needs.USES_COLLATIONS}"
+"""Most databases have neither unlogged tables nor collations, and this is quicker to plan than their lists."""
 _UNLOGGED = """
 SELECT concat(current_database(), '.', oid::regclass, CASE relkind WHEN 'S' THEN ' (sequence)' END)
   FROM pg_catalog.pg_class AS c
@@ -105,8 +106,9 @@ def read_inventory(ask: Ask) -> Inventory:
 
 def read_contents(ask: Ask) -> Contents:
     """Read the catalogs of the database of `ask`. Raises QueryError."""
-    tables = ask(_UNLOGGED, [unlogged.PUBLISHED]) if ask(_HAS_UNLOGGED) else ()
-    return Contents(needs.of_catalogs(ask), [name for (name,) in tables])
+    [(has_unlogged, uses_collations)] = ask(_USES)
+    tables = ask(_UNLOGGED, [unlogged.PUBLISHED]) if has_unlogged else ()
+    return Contents(needs.of_catalogs(ask, uses_collations=uses_collations), [name for (name,) in tables])
 
 
 def find_expired_roles(session: Connection, own_roles: Iterable[str]) -> Iterator[CheckResult]:
