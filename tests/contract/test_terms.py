@@ -80,8 +80,12 @@ def etcd(port: int, cluster: int, term: int) -> Iterator[None]:
 @pytest.mark.ci
 @pytest.mark.parametrize("kind", [etcd, etcd3])
 @pytest.mark.parametrize(("cluster", "term", "believed"), [(1, 7, True), (1, 6, False), (2, 1, True)])
-def test_a_server_with_an_older_term_is_not_believed(kind: Any, cluster: int, term: int, believed: bool) -> None:
+def test_a_server_with_an_older_term_is_not_believed(
+    monkeypatch: pytest.MonkeyPatch, kind: Any, cluster: int, term: int, believed: bool
+) -> None:
     """Of another cluster it says nothing about the old one: if all belong to that, it was set up anew."""
+    if cluster == 2:
+        monkeypatch.setattr("patroni_clone.dcs.etcd_common.servers._LAG_SECONDS", 1.0)
     ports = free_ports(2)
     section = {"hosts": [f"127.0.0.1:{port}" for port in ports], "use_proxies": True}
     dcs = create_dcs({kind.__name__: section, "scope": "batman", "name": "n1"}, LONG_TIMEOUTS, ctl=True)

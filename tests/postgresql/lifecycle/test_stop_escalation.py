@@ -15,7 +15,7 @@ import pytest
 from patroni_clone.demo.members import wait_until
 from patroni_clone.domain.server import PgState, StartResult, StopMode
 from patroni_clone.postgresql.health import HealthChecker
-from patroni_clone.postgresql.server import processes
+from patroni_clone.postgresql.server import child_programs, processes
 from patroni_clone.watchdog.guardian_client import GuardianClient
 from testbed.postgresql.postgres import Member, connect, ended, member_config, primary, running_with
 from tests.support.simulation.faults import raising
@@ -23,6 +23,12 @@ from tests.support.simulation.faults import raising
 pytestmark = pytest.mark.ci
 
 _SOON = 50.0  # seconds, on a busy machine too; what must not be waited for takes minutes
+
+
+@pytest.fixture(autouse=True)
+def _kill_scripts_soon(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Shorten the time after which a script that ignores SIGTERM gets SIGKILL."""
+    monkeypatch.setattr(child_programs, "TERM_SECONDS", 1.0)
 
 
 def _script(tmp_path: Path) -> tuple[str, Path]:

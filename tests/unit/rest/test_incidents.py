@@ -16,6 +16,7 @@ from patroni_clone.api import RestApi
 from patroni_clone.ctl import ctl
 from patroni_clone.domain.reporting.events import Event
 from patroni_clone.domain.reporting.incidents import DONE, FAILED, IN_PROGRESS, UNKNOWN, Incident
+from patroni_clone.domain.timing import Timing
 from patroni_clone.peers import event_poll
 from patroni_clone.reports.recording.recorder import Recorder
 from patroni_clone.rest.events import EventSource
@@ -124,7 +125,10 @@ def test_the_messages_of_release_1_1_are_one_incident_for_each_failover(tmp_path
 
 
 @pytest.mark.slow
-def test_patronictl_shows_incidents_and_keeps_its_machine_formats(members: Members, tmp_path: Path) -> None:
+def test_patronictl_shows_incidents_and_keeps_its_machine_formats(
+    members: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("patroni_clone.dcs.factory.Timing", lambda: Timing(retry_timeout=1))  # The DCS is down.
     address = f"127.0.0.1:{members.ports['n0']}"
     config = {"scope": "batman", "name": "n0", "restapi": {"listen": address, "connect_address": address}}
     config |= {"etcd3": {"host": f"127.0.0.1:{members.ports['dcs']}"}}
