@@ -33,8 +33,12 @@ def adapt_to_version_9(config: dict[str, Any]) -> None:
     config["bootstrap"]["post_bootstrap"] = shlex.join(word for word in words if "SCRAM" not in word)
 
 
-@pytest.mark.ci("etcd3")
-@pytest.mark.parametrize("version", chosen(*OLDER, *BINARIES))
+def with_ci_marker(version: str) -> Any:
+    """Leave the system's version to the gate, because CI runs this history on two others."""
+    return pytest.param(version, marks=() if version == "system" else pytest.mark.ci("etcd3"))
+
+
+@pytest.mark.parametrize("version", [with_ci_marker(each) for each in chosen(*OLDER, *BINARIES)])
 def test_the_primary_moves_in_each_replication_mode(version: str) -> None:
     """PostgreSQL 18 runs on the newest etcd, because the other tests already cover it on the system's etcd."""
     etcd = release(RELEASES[-1 if version == "18" else 0])

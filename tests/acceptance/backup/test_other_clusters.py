@@ -49,7 +49,6 @@ def test_another_scope_takes_over_the_stanza_only_if_told_to(production: Backups
         assert other.rows() == ["both"]
 
 
-@pytest.mark.ci("backup")
 def test_a_lost_cluster_gets_the_configuration_of_its_backup() -> None:
     parameters = {"max_connections": 123, "wal_level": "logical"}
     with backed_up_cluster(count=1, dynamic={"slots": {"dr": None}, "postgresql": {"parameters": parameters}}) as lost:

@@ -16,8 +16,6 @@ from testbed.postgresql.postgres import member_config, primary
 from testbed.postgresql.versions import BINARIES
 from tests.support.rules import mentions
 
-pytestmark = pytest.mark.ci
-
 SYSTEM = Path(BINARIES["system"])
 
 
@@ -89,6 +87,7 @@ def test_a_standby_that_cannot_load_its_wal_receiver_is_reported_and_restarted_o
         assert not any("Waiting for primary to release us" in member.log_text() for member in standbys)
 
 
+@pytest.mark.ci
 def test_a_standby_that_receives_no_wal_tries_the_libraries_of_a_harmless_update_once(tmp_path: Path) -> None:
     with primary(member_config(tmp_path, "db1")) as member:
         log = Path(member.settings.data_dir, "loads", "postgresql.log")
@@ -112,6 +111,7 @@ def test_a_standby_that_receives_no_wal_tries_the_libraries_of_a_harmless_update
         assert log.read_text().count("LOAD '$libdir/plpgsql'") == 1
 
 
+@pytest.mark.ci
 def test_new_synchronous_standbys_are_made_to_reply_without_plpgsql(tmp_path: Path) -> None:
     with primary(member_config(tmp_path, "db1")) as member:
         member.query("DROP EXTENSION plpgsql")

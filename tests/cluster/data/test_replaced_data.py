@@ -57,7 +57,6 @@ def test_what_is_no_database_cluster_is_kept(pair: TestCluster) -> None:
     assert "The old data directory is kept because its pg_control cannot be read" in replica.log_text()
 
 
-@pytest.mark.ci
 def test_of_a_diverged_primary_it_is_kept(pair: TestCluster) -> None:
     old, other = pair.leader(), pair.replicas()[0]
     before = kept(old)

@@ -81,7 +81,6 @@ def test_after_a_planned_stop_a_standby_waits_for_the_primary_that_may_have_been
         assert [cluster.value(member, ROWS) for member in (leader, standby)] == [500, 500]
 
 
-@pytest.mark.ci
 def test_standbys_get_the_history_of_the_new_timeline_from_the_primary_if_the_archive_lacks_it() -> None:
     """The former primary would fail on the foreign timeline. A standby from before the branch would follow it."""
     with running_cluster(etcd=True, count=3) as cluster:

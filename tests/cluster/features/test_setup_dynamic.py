@@ -17,7 +17,6 @@ PARAMETERS = "dynamic.postgresql.parameters"
 TIMERS = {"ttl": TTL, "loop_wait": LOOP_WAIT, "retry_timeout": RETRY_TIMEOUT}
 
 
-@pytest.mark.ci
 def test_the_file_takes_effect_and_an_edit_survives_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with setup_cluster(count=2, replication="async") as cluster, monkeypatch.context() as patch:
         primary = cluster.bootstrap()

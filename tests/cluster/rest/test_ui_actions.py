@@ -26,7 +26,7 @@ from tests.support.browser import browser
 from tests.support.page import PHONE, Page, Shown, row
 from tests.support.tls_cluster import TlsCluster
 
-pytestmark = [pytest.mark.ci, pytest.mark.needs("browser")]
+pytestmark = pytest.mark.needs("browser")
 
 LATER = datetime(2040, 1, 1, 10, tzinfo=UTC)
 STOP_POLLING = "Object.defineProperty(document, 'hidden', { value: true, configurable: true })"
@@ -85,6 +85,7 @@ def standby(cluster: TestCluster, role: str) -> Member:
 # ---------------------------------------------------------------- given values
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("button", "change", "reason"),
     [
@@ -114,6 +115,7 @@ def test_the_dcs_is_read_before_an_action_is_sent(
     assert shown.node.requests == []
 
 
+@pytest.mark.ci
 def test_a_standby_that_is_promoted_at_the_last_moment_refuses_the_restart(shown: Shown) -> None:
     shown.node.answer = lambda _request: Answer(503, "restart conditions are not satisfied")
     shown.show(api.view("n1", members=(api.member("n0"), api.member("n1", role="primary"))))
@@ -123,6 +125,7 @@ def test_a_standby_that_is_promoted_at_the_last_moment_refuses_the_restart(shown
     assert shown.node.requests == [Restart({"role": "replica"}, None)]
 
 
+@pytest.mark.ci
 def test_a_member_is_not_reinitialized_twice(shown: Shown) -> None:
     shown.show(api.view(members=(api.member("n0"), api.member("n1", state="creating replica"))))
     shown.act("Reinitialize", "n1")
@@ -131,6 +134,7 @@ def test_a_member_is_not_reinitialized_twice(shown: Shown) -> None:
     shown.element("#confirm:enabled")
 
 
+@pytest.mark.ci
 def test_no_member_can_be_promoted_without_the_dcs(shown: Shown) -> None:
     shown.node.fresh = DcsError("no endpoint answers")
     shown.node.publish(cluster=api.view(members=(api.member("n0", role="primary"), api.member("n1"))))
@@ -139,6 +143,7 @@ def test_no_member_can_be_promoted_without_the_dcs(shown: Shown) -> None:
     assert "yes" not in shown.text("#candidates td")
 
 
+@pytest.mark.ci
 def test_the_banner_does_not_show_a_state_from_before_the_last_change(shown: Shown) -> None:
     """The members need seconds for the overall state, and for their checks after a change."""
     shown.show(api.view(members=(api.member("n0"),)))
@@ -160,6 +165,7 @@ def test_the_banner_does_not_show_a_state_from_before_the_last_change(shown: Sho
 # ---------------------------------------------------------------- a real cluster
 
 
+@pytest.mark.ci
 def test_a_request_that_would_fail_is_explained_instead_of_sent(cluster: TestCluster, page: Page) -> None:
     other, synchronous = standby(cluster, "replica"), standby(cluster, "sync_standby")
     assert page.script("return [isSecureContext, location.protocol]") == [True, "https:"]
@@ -212,6 +218,7 @@ def test_a_scheduled_switchover_that_does_not_run_is_reported(cluster: TestClust
     assert cluster.leader() is leader
 
 
+@pytest.mark.ci
 def test_the_editor_keeps_the_text_until_it_is_applied(cluster: TestCluster, page: Page) -> None:
     def apply(text: str) -> None:
         page.dialog("Edit")
@@ -235,6 +242,7 @@ def test_the_editor_keeps_the_text_until_it_is_applied(cluster: TestCluster, pag
     assert json.loads(cluster.stored("config").value) == config
 
 
+@pytest.mark.ci
 def test_a_member_that_has_become_the_primary_is_not_restarted(cluster: TestCluster, page: Page) -> None:
     leader, candidate = cluster.leader(), standby(cluster, "sync_standby")
     page.act("Restart", candidate.name)
@@ -245,6 +253,7 @@ def test_a_member_that_has_become_the_primary_is_not_restarted(cluster: TestClus
     page.refuses("Restart", "start again")
 
 
+@pytest.mark.ci
 def test_a_member_that_hangs_is_marked_and_gets_no_request(cluster: TestCluster, page: Page) -> None:
     dead = next(member for member in cluster.replicas() if member.rest_port != page.port)
     dead.kill()

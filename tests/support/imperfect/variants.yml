@@ -29,7 +29,6 @@ flawless_failover:
 
 # Public configurations
 dynamic_parameters_are_empty:
-  ci: true
   origin: H0nell/percona-patroni
   dynamic: {postgresql.parameters: null}
   declared:
@@ -109,7 +108,6 @@ log_dateformat_is_empty:
   origin: vladloskut/mysql_scripts
   local: {log: {dateformat: "", dir: <dir>/n1, loggers: {patroni.postmaster: WARNING}}}
 section_appears_twice:
-  ci: true
   origin: vladloskut/mysql_scripts
   append: "restapi: {listen: '127.0.0.2:<rest>', connect_address: '127.0.0.2:<rest>'}"
 data_directory_is_a_parameter:
@@ -488,7 +486,6 @@ tags_are_quoted_booleans:
   declared:
     reads against its wording: {start key n1 tags: null, start n1 tags: null}
 nofailover_is_a_quoted_false:
-  ci: true
   local: {tags.nofailover: "false"}
   declared:
     reads against its wording: {start n1 state: primary}
@@ -537,7 +534,6 @@ watchdog_mode_is_require:
 timers_are_quoted:
   dynamic: {ttl: "80", loop_wait: "1", retry_timeout: "30"}
 timers_are_fractions:
-  ci: true
   dynamic: {ttl: 80.7, loop_wait: 1.5}
 ttl_has_a_unit:
   dynamic: {ttl: 80s}
@@ -613,7 +609,6 @@ slots_under_their_old_name:
 ignore_slots_is_a_mapping:
   dynamic: {ignore_slots: {name: a}, slots: {b: {type: physical}}}
 use_slots_is_a_quoted_false:
-  ci: true
   dynamic: {postgresql.use_slots: "false", slots: {a: {type: physical}}}
   declared:
     Patroni rejects a value: {validate exit code: 0}
