@@ -66,6 +66,7 @@ def pytest_cmdline_main(config: pytest.Config):
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "ci(*subjects): CI runs this real scenario, for these DCS types or features")
     config.addinivalue_line("markers", "repeat: further seeds of the simulation, which CI does not run")
+    config.addinivalue_line("markers", "floor: a scripted history of tests/floor.txt, which CI runs under coverage")
     config.addinivalue_line("markers", "slow: the quick tests leave this test to CI")
     config.addinivalue_line("markers", "needs(*names): the test needs these entries of tests/needs.py")
     config.pluginmanager.register(quick)

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterator
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -9,6 +10,14 @@ import pytest
 from testbed.simulation import machine
 from testbed.simulation.machine import SimNode
 from tests.support.simulation.cluster import settled
+
+_FLOOR = {f"tests/simulation/{line}" for line in (Path(__file__).parents[1] / "floor.txt").read_text().split()}
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    module, function = item.nodeid.partition("::")[0], item.nodeid.partition("[")[0]
+    if _FLOOR & {module, function} and not item.get_closest_marker("seeds"):
+        item.add_marker(pytest.mark.floor)
 
 
 class _Faults(pytest.MonkeyPatch):

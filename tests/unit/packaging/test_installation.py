@@ -37,7 +37,7 @@ def test_no_directory_of_tests_is_left_out() -> None:
     options = tomllib.loads((TOP / "pyproject.toml").read_text())["tool"]["pytest"]["ini_options"]
     directories = {"/".join(path.relative_to(TOP).parts[:2]) for path in TOP.glob("tests/*/**/test_*.py")}
     assert set(options["testpaths"]) == directories
-    with_servers = re.findall(r"on_servers < <\(marked ([\w ]+)", (TOP / ".ci" / "run").read_text())[0].split()
+    with_servers = " ".join(re.findall(r"< <\(marked ([\w ]+)", (TOP / ".ci" / "run").read_text())).split()
     assert {f"tests/{name}" for name in (*with_servers, "simulation", "unit")} == directories
 
 
