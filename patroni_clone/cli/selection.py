@@ -178,6 +178,15 @@ def parse_schedule(text: str) -> datetime | None:
         ) from error
 
 
+def parse_since(text: str) -> datetime:
+    """Parse the value of --since. Raises BadParameter."""
+    try:
+        return parse_schedule(text) or datetime.now().astimezone()
+    except click.ClickException as error:
+        advice = f"Unable to parse the time ({text}). Use an unambiguous format, for example {example_time()}"
+        raise click.BadParameter(advice, param_hint="--since") from error
+
+
 def check_version(text: str) -> str:
     """Return a PostgreSQL version unchanged if it has the form X.Y or X.Y.Z. Otherwise raise ClickException."""
     parts = text.split(".")

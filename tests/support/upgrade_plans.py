@@ -5,9 +5,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from patroni_clone.cli.rolling.snapshot import Server, View
 from patroni_clone.domain.cluster import Member
 from patroni_clone.domain.dynamic import Dynamic
-from patroni_clone.features.upgrade.cli.snapshot import Server, View
 
 NOON = datetime(2026, 12, 20, 12, tzinfo=UTC)
 OLD, NEW = 150018, 150019

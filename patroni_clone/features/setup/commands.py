@@ -14,6 +14,7 @@ from ...cli.completion import complete_directory, complete_file
 from ...cli.options import combined, option_report_format
 from ...domain.failover_time import CHOICES, FOR_NEW_CLUSTERS
 from .backup_options import describes_repository, describes_source, file_option
+lazy from ...cli.selection import parse_since
 lazy from . import readers, repository
 lazy from .apply import command as applying
 lazy from .apply import recovery, steps
@@ -29,6 +30,7 @@ lazy from .planning.move_to_etcd import write_bundles as write_etcd_bundles
 lazy from .planning.options import ask, etcd_files, to_plan, with_stored_modes
 lazy from .planning.set_repository import set_repository as change_repository
 lazy from .record import installed
+lazy from .update import command as updating
 
 _PORT = click.IntRange(1024, 65535)
 
@@ -309,6 +311,32 @@ def apply(directory: Path, ssh_user: str | None, ssh_config: str | None, sudo: b
 @_options_for_bundles
 def import_cluster(directory: Path, ssh_user: str | None, ssh_config: str | None, sudo: bool, **options: Any) -> None:
     importing.run(directory, Login(ssh_user, ssh_config, sudo), importing.Options(**options))
+
+
+@_setup.command(
+    "update",
+    help="Run update.command of cluster.yml on all machines, one at a time and with one switchover. Each machine then "
+    "reboots if its distribution asks for it, and otherwise restarts the cluster's services.",
+)
+@click.option("--reboot", is_flag=True, help="Reboot each machine in any case.")
+@click.option(
+    "--since",
+    metavar="TIME",
+    callback=lambda _context, _option, text: text and parse_since(text),
+    help="Skip the machines that have been updated since this time. An interrupted update prints its value.",
+)
+@click.option(
+    "--timeout",
+    type=click.IntRange(1, 86400),
+    default=900,
+    help="Wait this many seconds for a machine to reboot or to catch up (default: 900).",
+)
+@_login_options
+@option_config_dir
+@option_directory
+@click.option("--dry-run", is_flag=True, help="Run the checks and show the order, but change nothing.")
+def update(directory: Path, ssh_user: str | None, ssh_config: str | None, sudo: bool, **options: Any) -> None:
+    updating.update(directory, Login(ssh_user, ssh_config, sudo), updating.Options(**options))
 
 
 @_setup.command("apply-step", hidden=True, help="Run one step of apply on this machine.")

@@ -33,6 +33,7 @@ _HEARTBEAT_SECONDS = 10
 _SILENCE_SECONDS = 60
 _OTHER_SITE_SECONDS = 15
 _LOCK_DIRECTORY = "/run"
+LOCKED = Report(error="Another `patronictl setup` command is working on it. Wait until that ends", is_locked=True)
 
 
 # ---------------------------------------------------------------- on each machine
@@ -54,23 +55,38 @@ def read(request: Request) -> Report:
 
 def hold(request: Request) -> Report:
     """The step that locks this machine, reports as `read` does, and then stores each ledger that it receives."""
+    with locked(request) as has_lock:
+        if not has_lock:
+            return LOCKED
+        send(read(request))
+        for line in received():
+            if (record := record_of(request)) and not record.is_witness:
+                ledger.write(record, msgspec.json.decode(line, type=Ledger))
+            send(Report())
+    return Report()
+
+
+@contextmanager
+def locked(request: Request) -> Iterator[bool]:
+    """Lock this machine for the block, and yield False if another command has the lock."""
     name = f"{check_name(request.cluster, 'cluster name')}.{check_name(request.name, 'member name')}"
     with open(f"{_LOCK_DIRECTORY}/patroni-setup.{name}.lock", "w", opener=_private) as lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            return Report(
-                error="Another `patronictl setup` command is working on it. Wait until that ends", is_locked=True
-            )
-        send(read(request))
+            yield False
+        else:
+            yield True
+
+
+def received() -> Iterator[bytes]:
+    """Yield the operator's messages. The process ends if the heartbeats between them stop."""
+    signal.alarm(_SILENCE_SECONDS)
+    for line in sys.stdin.buffer:
+        if line.strip():
+            signal.alarm(0)
+            yield line
         signal.alarm(_SILENCE_SECONDS)
-        for line in sys.stdin.buffer:
-            signal.alarm(_SILENCE_SECONDS)
-            if line.strip():
-                if (record := record_of(request)) and not record.is_witness:
-                    ledger.write(record, msgspec.json.decode(line, type=Ledger))
-                send(Report())
-    return Report()
 
 
 def _private(path: str, flags: int) -> int:
@@ -118,12 +134,8 @@ class Held:
 
 
 @contextmanager
-def held(
-    login: Login, machines: Iterable[Member], request: Callable[[Member], Request], *, lock: bool
-) -> Iterator[Held]:
-    """Log in to the machines one at a time, because ssh may ask questions. `Held.errors` has the failures."""
-    reports: dict[Member, Report] = {}
-    sessions: dict[Member, Session] = {}
+def heartbeats(sessions: Mapping[Member, Session]) -> Iterator[None]:
+    """Keep the sessions alive during the block, including those that are added later."""
     ended = threading.Event()
 
     def send_heartbeats() -> None:
@@ -131,9 +143,21 @@ def held(
             for session in list(sessions.values()):
                 session.send(None)
 
-    with ExitStack() as stack:
-        Thread(target=send_heartbeats, name="heartbeats").start()
-        stack.callback(ended.set)
+    Thread(target=send_heartbeats, name="heartbeats").start()
+    try:
+        yield
+    finally:
+        ended.set()
+
+
+@contextmanager
+def held(
+    login: Login, machines: Iterable[Member], request: Callable[[Member], Request], *, lock: bool
+) -> Iterator[Held]:
+    """Log in to the machines one at a time, because ssh may ask questions. `Held.errors` has the failures."""
+    reports: dict[Member, Report] = {}
+    sessions: dict[Member, Session] = {}
+    with heartbeats(sessions), ExitStack() as stack:
         for member in sorted(machines, key=lambda member: member.name):  # Of two commands, one must get all locks.
             if not lock:
                 reports[member] = login.run(member, "read", request(member), lambda _: None)

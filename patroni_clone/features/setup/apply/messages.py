@@ -14,11 +14,15 @@ from ..ledger import Holdings
 from ..plan import Plan
 from ..printing import NextStep
 from ..readers import UNKNOWN_DIRECTORY
+from ..update.messages import Answer
 
 Step = Literal[
     "read", "hold", "check", "install", "wait", "confirm", "check-former", "stop-former", "create-extension",
-    "read-dynamic", "check-dynamic", "write-dynamic", "identify",
+    "read-dynamic", "check-dynamic", "write-dynamic", "identify", "update", "plan-update",
 ]  # fmt: skip
+UPDATE_STEPS = ("update", "plan-update")
+LASTING_STEPS = ("hold", *UPDATE_STEPS)
+"""The steps that answer further messages until their input ends."""
 
 NEEDS_ROOT = "The installation needs root. Add --sudo, or --ssh-user root"
 REPORT_PREFIX = "patronictl-report: "
@@ -97,6 +101,8 @@ class Report(Struct, frozen=True, kw_only=True):
     """The result of `read` and `hold` on an installed machine."""
     is_locked: bool = False
     """Another command holds the machine."""
+    is_unreachable: bool = False
+    update: Answer | None = None
     differences: tuple[Difference, ...] = ()
     """Those of the member's patroni.yml. They may contain secrets."""
     reading: Reading | None = None

@@ -18,7 +18,7 @@ from ....domain.timing import Deadline
 from ..changes import read_text, write_now
 from ..host import machine
 from ..plan import Member, SetupError
-from .messages import NEEDS_ROOT, REPORT_PREFIX, Report, Request, Step
+from .messages import LASTING_STEPS, NEEDS_ROOT, REPORT_PREFIX, UPDATE_STEPS, Report, Request, Step
 
 _SSH_FAILURE = 255
 _NOT_FOUND = 127
@@ -161,7 +161,7 @@ class Login:
         except OSError as error:
             return Report(error=f"{command[0]} cannot be run on this machine: {error.strerror}. Install it"), session
         session.send(request)
-        if step != "hold":
+        if step not in LASTING_STEPS:
             session.end_input()
         report = session.receive()
         session.is_root = report is not None and report.error != NEEDS_ROOT
@@ -169,7 +169,8 @@ class Login:
             code = session.close()
             if deadline and deadline.passed:
                 return Report(error="It has not answered in time"), session
-            return report or Report(error=self._explain(member, code, session.lines, may_skip=not deadline)), session
+            may_skip = not deadline and step not in UPDATE_STEPS
+            return report or self._failure(member, code, session.lines, may_skip=may_skip), session
         return report, session
 
     def _ssh(self) -> list[str]:
@@ -188,22 +189,26 @@ class Login:
                 return program
         return [*self._ssh(), "-T", *options, member.host, *program]  # A terminal would echo the bundle.
 
-    def _explain(self, member: Member, code: int, lines: list[str], *, may_skip: bool) -> str:
+    def _failure(self, member: Member, code: int, lines: list[str], *, may_skip: bool) -> Report:
         """Return the cause and the remedy for a step that has sent no report."""
         output, login = "\n".join(lines), shlex.join([*self._ssh(), member.host])
         detail = lines[-1].rstrip(".") if lines else f"exit status {code}"
-        if code == _SSH_FAILURE:
-            if "IDENTIFICATION HAS CHANGED" in output:
-                return (
-                    f"Its host key has changed. If you have replaced the machine, run ssh-keygen -R {member.host}, "
-                    f"and verify the new key with: {login}"
-                )
-            if "Host key verification failed" in output:
-                return f"Its host key is unknown. Verify and accept the key with: {login}"
-            if "Permission denied" in output:
-                return f"The login was refused ({detail}). Authorize your SSH key there, or use --ssh-user and --sudo"
-            skip = f". If it is down, add --skip {member.name}" if may_skip else ""
-            return f"It is unreachable ({detail}). Try: {login}{skip}"
+        if code != _SSH_FAILURE:
+            return Report(error=self._failure_after_login(code, output, detail))
+        if "IDENTIFICATION HAS CHANGED" in output:
+            return Report(
+                error=f"Its host key has changed. If you have replaced the machine, run ssh-keygen -R {member.host}, "
+                f"and verify the new key with: {login}"
+            )
+        if "Host key verification failed" in output:
+            return Report(error=f"Its host key is unknown. Verify and accept the key with: {login}")
+        if "Permission denied" in output:
+            remedy = "Authorize your SSH key there, or use --ssh-user and --sudo"
+            return Report(error=f"The login was refused ({detail}). {remedy}")
+        skip = f". If it is down, add --skip {member.name}" if may_skip else ""
+        return Report(error=f"It is unreachable ({detail}). Try: {login}{skip}", is_unreachable=True)
+
+    def _failure_after_login(self, code: int, output: str, detail: str) -> str:
         if "No such command" in output or "is not from this version" in output:
             return "Its patronictl is too old for this command. Install the current package of patroni_clone there"
         if code == _NOT_FOUND or "command not found" in output:

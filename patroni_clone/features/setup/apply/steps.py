@@ -10,7 +10,6 @@ import dataclasses
 import io
 import os
 import signal
-import subprocess
 import sys
 import threading
 from collections.abc import Callable
@@ -39,6 +38,7 @@ from ..plan import DAEMON, UNITS, Member, NeedsOtherMembers, NeedsOtherSite, Set
 from ..planning import rollout
 from ..record import Record
 from ..record import installed as installed_record
+from ..update import step as update_step
 from . import holding
 from .exclusion import exclusive
 from .holding import record_of
@@ -335,10 +335,8 @@ def _successor(request: Request, record: Record) -> str:
 
 def _switch_over(request: Request, record: Record) -> None:
     """Switch over to the preferred successor, or to any member if the successor is refused. Raises SetupError."""
-    command = [sys.executable, "-m", "patroni_clone.ctl", "-c", str(record.layout.config_file), "switchover", "--force"]
     for candidate in dict.fromkeys((_successor(request, record), "")):  # The empty name stands for any member.
-        words = [*command, f"--candidate={candidate}"] if candidate else command
-        done = subprocess.run(words, cwd="/", capture_output=True, text=True, errors="replace", check=False)
+        done = running.switch_over(record.layout, record.name, candidate)
         if not running.is_leader(_status(record)):
             break
     if done.returncode or running.is_leader(_status(record)):
@@ -377,4 +375,6 @@ _STEPS: dict[str, Callable[[Request], Report]] = {
     "read-dynamic": _read_dynamic,
     "check-dynamic": _check_dynamic,
     "write-dynamic": _write_dynamic,
+    "update": update_step.serve_with_lock,
+    "plan-update": update_step.serve,
 }

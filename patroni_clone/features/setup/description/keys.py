@@ -96,6 +96,11 @@ class Generations(Section, frozen=True):
     certificates: _Generation = 1
 
 
+class UpdateKeys(Section, frozen=True):
+    command: str
+    """The shell command with which `setup update` updates a machine."""
+
+
 PgbackrestValue = str | list[str]
 
 
@@ -126,6 +131,7 @@ class Keys(Section, frozen=True, kw_only=True):
     enforce_hba: bool = True
     certificate_days: Annotated[int, Meta(ge=1, le=3000)] = CERTIFICATE_DAYS
     generations: Generations = Generations()
+    update: UpdateKeys | None = None
     pgbackrest: dict[str, PgbackrestValue | dict[str, PgbackrestValue]] = field(default_factory=dict)
     """pgBackRest's options. A mapping has those of one command, such as archive-push."""
 

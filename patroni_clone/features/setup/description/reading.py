@@ -14,6 +14,7 @@ import yaml
 from msgspec.structs import replace
 
 from ....config.document import ConfigError, Document, Place, parse_document, where_in
+from ....config.redact import redacted
 from ..bundle import OWN_SECRETS
 from ..changes import entries
 from ..plan import OptionError, SetupError
@@ -208,6 +209,9 @@ def _unknown(name: str, section: str) -> str:
 
 
 def _check_secrets(description: Description) -> None:
+    if (update := description.keys.update) and redacted(update.command, "command") != update.command:
+        remedy = "Put the command into a script on the machines, and name that script here"
+        description.refuse("update.command", f"update.command has a secret, which must not be in this file. {remedy}")
     for path, value in secret_names.scalars(description.data):
         name, takes_secret = secret_names.name_in(value), _SECRET_KEYS.fullmatch(path)
         if name is None and (takes_secret or secret_names.is_literal_secret(path, value)):

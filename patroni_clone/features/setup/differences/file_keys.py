@@ -7,8 +7,8 @@ from ..description.keys import REMOVED, Generations
 from . import dynamic, member_file
 from .comparison import Difference, compare
 
-_NOT_LISTED = (dynamic.KEY, member_file.KEY, "revision")
-"""The first two are compared with the cluster itself, and `revision` has no effect on it."""
+_NOT_LISTED = (dynamic.KEY, member_file.KEY, "revision", "update")
+"""The first two are compared with the cluster itself, and the others have no effect on it."""
 _KEPT_IF_OMITTED = ("dcs", "failover_time", "replication", "memory", "locale")
 _FIRST_GENERATIONS = dict.fromkeys(Generations.__struct_fields__, 1)
 

@@ -1,6 +1,8 @@
 """Access to the running cluster from a member's machine: the REST APIs, the DCS and the local data directory."""
 
 import os
+import subprocess
+import sys
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
 from typing import Any
@@ -69,6 +71,15 @@ def runs_primary(layout: Layout) -> bool:
     """Return True if this machine's PostgreSQL runs as a primary, with or without a daemon."""
     data_dir = postgresql_section(layout)["data_dir"]
     return postmaster.find(data_dir, "postgres") is not None and not controldata.recovery_marker(data_dir)
+
+
+def switch_over(layout: Layout, leader: str, candidate: str) -> subprocess.CompletedProcess[str]:
+    """Switch over to a candidate, or to any standby if `candidate` is empty."""
+    command = [sys.executable, "-m", "patroni_clone.ctl", "-c", str(layout.config_file), "switchover", "--force"]
+    command += [f"--leader={leader}", *([f"--candidate={candidate}"] if candidate else [])]
+    return subprocess.run(
+        command, cwd="/", stdin=subprocess.DEVNULL, capture_output=True, text=True, errors="replace", check=False
+    )
 
 
 @contextmanager

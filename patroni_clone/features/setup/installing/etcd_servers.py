@@ -11,7 +11,7 @@ import os
 import shutil
 import time
 from collections.abc import Mapping, Sequence
-from contextlib import closing, suppress
+from contextlib import closing
 from http.client import HTTPException, HTTPSConnection
 from pathlib import Path
 from typing import Annotated, Any
@@ -19,7 +19,6 @@ from typing import Annotated, Any
 import click
 import msgspec
 import yaml
-from msgspec import Struct, field
 
 from ....dcs.etcd3.wire import Message
 from ....domain.advice import Logs, Systemctl, patronictl
@@ -27,11 +26,12 @@ from ....system.files import read_or_empty
 from ....system.polling import polls_before
 from ....system.tls import client_context
 from ....system.worker_pool import map_in_parallel
-from .. import configuration, printing, probes
+from .. import configuration, printing
 from ..bundle import Bundle
 from ..changes import entries, read_text, temporary_file, write_now
 from ..configuration import Layout
 from ..host import service
+from ..host.voters import EtcdServer, etcd_members
 from ..plan import ETCD, Member, NeedsOtherMembers, Plan, SetupError
 from ..record import Record
 from . import trust
@@ -39,16 +39,6 @@ lazy from ....dcs.etcd3.grpc_connection import CallFailed, Channel
 
 _SECONDS = 3.0
 _CHANGE_SECONDS = 10.0
-
-
-class _Listed(Struct, frozen=True):
-    """A server in etcd's member list. It has client URLs once it has served the cluster."""
-
-    id: int
-    peer_urls: tuple[str, ...] = field(name="peerURLs")
-    name: str = ""
-    client_urls: tuple[str, ...] = field(default=(), name="clientURLs")
-    learner: bool = field(default=False, name="isLearner")
 
 
 class _AddRequest(Message, frozen=True):
@@ -182,7 +172,7 @@ class EtcdServers:
                     ) from None
                 click.echo(f"etcd has removed this machine's earlier server. Its files were renamed to {new_name}.")
 
-    def _join(self, listed: Sequence[_Listed]) -> Sequence[_Listed]:
+    def _join(self, listed: Sequence[EtcdServer]) -> Sequence[EtcdServer]:
         """Make etcd expect a new server at this machine's address, and return the member list."""
         own_entry, url = self._find(listed, self._member), self._plan.etcd_peer_url(self._member)
         if own_entry is not None and not own_entry.client_urls:  # etcd already expects a server that has never run.
@@ -195,7 +185,7 @@ class EtcdServers:
         click.echo(f"Added a new etcd server for {self._member.name}.")
         return listed
 
-    def _name_of(self, server: _Listed) -> str:
+    def _name_of(self, server: EtcdServer) -> str:
         """Return a name for `initial-cluster`. Other servers get a placeholder, because etcd compares only the URLs."""
         return self._member.name if self._find([server], self._member) else f"server-{server.id:x}"
 
@@ -233,7 +223,7 @@ class EtcdServers:
         hosts = set(map(self._plan.etcd_peer_host, self._plan.etcd_servers))
         return [member for member in self._plan.former_members if self._plan.etcd_peer_host(member) not in hosts]
 
-    def _require_majority(self, listed: Sequence[_Listed]) -> None:
+    def _require_majority(self, listed: Sequence[EtcdServer]) -> None:
         voters = [server for server in listed if not server.learner]
         running = [member.name for member in self._answering if self._find(voters, member)]
         if 2 * len(running) <= len(voters):
@@ -243,21 +233,21 @@ class EtcdServers:
                 f"{printing.how_to_recover(self._plan.cluster)}"
             )
 
-    def _find(self, listed: Sequence[_Listed], member: Member) -> _Listed | None:
+    def _find(self, listed: Sequence[EtcdServer], member: Member) -> EtcdServer | None:
         return next((server for server in listed if self._plan.etcd_peer_url(member) in server.peer_urls), None)
 
-    def _member_list_from(self, server: Member) -> list[_Listed] | None:
+    def _member_list_from(self, server: Member) -> list[EtcdServer] | None:
         """Return a server's member list, or None. The peer port also answers while there is no majority."""
         host = self._plan.etcd_peer_host(server)
         connection = HTTPSConnection(host, self._plan.ports.etcd_peer, timeout=_SECONDS, context=self._tls)
         with closing(connection):
             try:
                 connection.request("GET", "/members")
-                return msgspec.json.decode(connection.getresponse().read(), type=list[_Listed])
+                return msgspec.json.decode(connection.getresponse().read(), type=list[EtcdServer])
             except OSError, HTTPException, msgspec.DecodeError:
                 return None
 
-    def _read_member_list(self) -> Sequence[_Listed]:
+    def _read_member_list(self) -> Sequence[EtcdServer]:
         """Return the member list, which is empty if no server answers."""
         servers = self._plan.etcd_servers
         answers = dict(zip(servers, map_in_parallel(self._member_list_from, servers), strict=True))
@@ -265,7 +255,7 @@ class EtcdServers:
         own = answers.pop(self._member, None)
         return _current_list(own or [], [listed or [] for listed in answers.values()])
 
-    def _change_membership(self, verb: str, url: str) -> Sequence[_Listed]:
+    def _change_membership(self, verb: str, url: str) -> Sequence[EtcdServer]:
         """Add, remove or promote the server with this peer URL, and return the new member list.
 
         etcd refuses a change until its servers have been connected for a few seconds, so the request is repeated."""
@@ -301,14 +291,14 @@ def _names_from_dns(plan: Plan, hosts_file: str) -> list[Member]:
     return [server for server in plan.etcd_servers if plan.etcd_peer_host(server) not in (server.ip, *names_in_file)]
 
 
-def _current_list(own_list: list[_Listed], other_lists: Sequence[list[_Listed]]) -> list[_Listed]:
+def _current_list(own_list: list[EtcdServer], other_lists: Sequence[list[EtcdServer]]) -> list[EtcdServer]:
     """Return the member list that is most likely the current one, from those that the servers have reported.
 
     The lists can differ, because a new server goes through all earlier lists while it catches up. A list in which some
     server has run is preferred, then the most frequent one, and then another machine's, since this one may be new."""
     lists = [listed for listed in (*other_lists, own_list) if listed]
 
-    def rank(listed: list[_Listed]) -> tuple[int, ...]:
+    def rank(listed: list[EtcdServer]) -> tuple[int, ...]:
         have_run = sum(bool(server.client_urls) for server in listed)
         return have_run > 0, lists.count(listed), listed in other_lists, have_run
 
@@ -317,13 +307,8 @@ def _current_list(own_list: list[_Listed], other_lists: Sequence[list[_Listed]])
 
 def is_learner(record: Record) -> bool:
     """Return True if this machine's server reports that it has no vote."""
-    layout, url = record.layout, record.plan.etcd_peer_url(record.member)
-    files = {"cacert": str(layout.ca), "certfile": str(layout.certificate), "keyfile": str(layout.key)}
-    response = probes.get(f"{url}/members", files, timeout=_SECONDS, connect=_SECONDS)
-    with suppress(msgspec.ValidationError):
-        listed = msgspec.convert(response and response.json(), list[_Listed])
-        return any(server.learner and url in server.peer_urls for server in listed)
-    return False
+    url = record.plan.etcd_peer_url(record.member)
+    return any(server.learner and url in server.peer_urls for server in etcd_members(record, record.member))
 
 
 def find_program() -> str:

@@ -147,8 +147,7 @@ def described(state: State, last_applied: Mapping[str, Any] = {}) -> tuple[str, 
             extracted, found = secret_names.extracted({name: content}, known | secrets, last_applied)
             section, secrets = extracted[name], secrets | found
         keys |= {name: section} if section else {}
-    if "dynamic" in last_applied:
-        keys["dynamic"] = last_applied["dynamic"]
+    keys |= {name: last_applied[name] for name in ("update", "dynamic") if name in last_applied}
     if revision := max(plan.description_revision, last_applied.get("revision", 0)):
         keys["revision"] = revision
     text = editing.edited("", {}, {name: value for name, value in keys.items() if name != "local"})

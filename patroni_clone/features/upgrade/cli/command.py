@@ -1,12 +1,11 @@
 """Parses the options of `patronictl upgrade`. An invalid option ends the command with exit code 2."""
 
-from datetime import datetime
 from typing import Any
 
 import click
 from msgspec import Struct
 
-from ....cli.selection import example_time, parse_schedule
+from ....cli.selection import parse_since
 from ....cli.session import Session
 from ....domain.values import format_version, parse_amount
 from ....rules.failover.leader_on_request import version_number
@@ -76,7 +75,7 @@ def _restart_options(given: _Arguments) -> rolling.Options:
         raise click.UsageError("--bin-dir, --accept and --keep require a major upgrade, such as --to 18")
     return rolling.Options(
         to=None if given.to is None else _parse_version(given.to),
-        wanted=Wanted(given.pending, None if given.since is None else _parse_time(given.since)),
+        wanted=Wanted(given.pending, None if given.since is None else parse_since(given.since)),
         everybody=given.everybody,
         leader=given.leader,
         parallel=given.parallel,
@@ -102,14 +101,6 @@ def _parse_major(text: str | None) -> int:
     if len(text) > 20 or not 10 <= int(text) < 1000:
         raise click.BadParameter(f"{text} is not a PostgreSQL major version such as 18", param_hint="--to")
     return int(text) * 10000
-
-
-def _parse_time(text: str) -> datetime:
-    try:
-        return parse_schedule(text) or datetime.now().astimezone()
-    except click.ClickException as error:
-        advice = f"Unable to parse the time ({text}). Use an unambiguous format, for example {example_time()}"
-        raise click.BadParameter(advice, param_hint="--since") from error
 
 
 def _parse_timeout(text: str) -> int:

@@ -10,6 +10,8 @@ import click
 from msgspec import Struct
 from msgspec.structs import replace
 
+from ....cli.rolling import order
+from ....cli.rolling.snapshot import Server, View, take_snapshot
 from ....cli.session import ApiError, ClusterConnection, Session
 from ....cli.table import dump_document
 from ....domain import pg_versions as pg
@@ -19,8 +21,6 @@ from ....domain.values import format_major, slot_name
 from ....system.worker_pool import map_in_parallel
 from ..comparison import differences
 from ..keeping import choose_keeper, permanent_logical_slots
-from . import plan
-from .snapshot import Server, View, take_snapshot
 
 CHECK_SECONDS = 1800.0
 """The timeout of a member's check. It is long because pg_upgrade examines every table."""
@@ -91,7 +91,7 @@ def already_upgraded(view: View, options: UpgradeOptions) -> bool:
     text = f"{view.name} already runs PostgreSQL {to}"
     if behind := [s.name for s in view.servers if s.member.upgrade and s.name != view.reserve]:
         text += f", and {', '.join(behind)} will be upgraded to it"
-    if kept := plan.kept_data_obstacle(view):
+    if kept := order.kept_data_obstacle(view):
         text += f". {kept}"
     if options.as_document:
         options.print_document({"from": to, "to": to, "ok": True, "relations": 0, "findings": []})
@@ -150,19 +150,19 @@ def combine_findings(view: View, examined: Sequence[Examination], options: Upgra
         duplicate = merged.get((finding.check, finding.level, finding.text))
         member = ", ".join(filter(None, (duplicate.member if duplicate else "", finding.member)))
         merged[finding.check, finding.level, finding.text] = replace(finding, member=member)
-    order = list(_LABELS)
+    sequence = list(_LABELS)
     largest = max(examined, key=lambda one: one.relations, default=Examination())
     leader = view.server(view.leader)
     running = leader.running if leader else max((s.running for s in view.servers), default=0)
-    findings = tuple(sorted(merged.values(), key=lambda f: order.index(f.level)))
+    findings = tuple(sorted(merged.values(), key=lambda f: sequence.index(f.level)))
     installed = max((one.installed for one in examined), default=0) // 10000 * 10000
     return Report(running, findings, largest.relations, largest.databases, installed, method)
 
 
 def _cluster_findings(view: View) -> Iterator[UpgradeFinding]:
-    if reason := plan.permanent_obstacle(view) or plan.kept_data_obstacle(view):
+    if reason := order.permanent_obstacle(view) or order.kept_data_obstacle(view):
         yield UpgradeFinding("state", "error", reason)
-    for reason in plan.unready(view, [view.reserve]):
+    for reason in order.unready(view, [view.reserve]):
         yield UpgradeFinding("state", "error", reason, f"For details, run {patronictl('explain')}")
     for name in view.absent():
         fix = (

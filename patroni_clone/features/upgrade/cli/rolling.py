@@ -17,6 +17,8 @@ from msgspec.structs import replace
 
 from ....cli import table
 from ....cli.maintenance import NEEDS_NO_RESTART
+from ....cli.rolling import order
+from ....cli.rolling.snapshot import Server, View, names, take_snapshot
 from ....cli.selection import name_cluster
 from ....cli.session import ApiError, ClusterConnection, DcsUnreachable, Session
 from ....domain.advice import patronictl
@@ -25,7 +27,6 @@ from ....domain.values import format_version
 from ....system.polling import polls
 from ....system.threads import start_thread
 from . import plan
-from .snapshot import Server, View, names, take_snapshot
 
 BEGIN_SECONDS = 60.0
 """How long to wait for the cluster to become ready, because an earlier run may have just ended."""
@@ -95,7 +96,7 @@ def _run(dcs: ClusterConnection, options: Options, report: Report) -> None:
     for warning in plan.warnings(view, steps):
         report.print_line(warning)
     if options.dry_run:
-        if reasons := plan.unready(view):
+        if reasons := order.unready(view):
             raise NotDone(f"The restarts could not begin now: {'; '.join(reasons)}")
         return
     remaining = [s for s in view.servers if options.wanted.needs(s)]
@@ -153,9 +154,9 @@ def _wait_until_ready(dcs: ClusterConnection, options: Options) -> View:
     deadline, announced = Deadline(BEGIN_SECONDS), False
     for _ in polls(deadline.remaining(), POLL_SECONDS):
         view = take_snapshot(dcs)
-        if obstacle := plan.permanent_obstacle(view):
+        if obstacle := order.permanent_obstacle(view):
             raise NotDone(obstacle)
-        reasons = plan.unready(view)
+        reasons = order.unready(view)
         if not reasons or options.dry_run:
             return view
         if not announced and not deadline.passed:
@@ -243,7 +244,7 @@ class Rolling:
 
     def _left(self, view: View) -> list[Server]:
         """Return the members that still have to be restarted, in order."""
-        return [s for s in plan.order(view) if s.name not in self._done and self._options.wanted.needs(s)]
+        return [s for s in order.order(view) if s.name not in self._done and self._options.wanted.needs(s)]
 
     def _resume_advice(self) -> str:
         if not self._options.everybody:
@@ -282,7 +283,7 @@ class Rolling:
         """Return a clause that describes why a member's restart is not complete, or an empty string."""
         if server is None:
             return "has no member key in the DCS"
-        if problem := plan.health_problem(view, server):
+        if problem := order.health_problem(view, server):
             return problem
         if restart.successor and server.name == view.leader:
             return "is still the leader"
@@ -335,7 +336,7 @@ class Rolling:
             left = [s for s in left if s.name == view.leader or not s.only_lowers_limits]
         if not left:  # Every remaining restart has begun.
             return bool(self._busy)
-        reasons = plan.unready(view, self._busy)
+        reasons = order.unready(view, self._busy)
         if reasons:
             self._wait_for(reasons)
             return True
@@ -372,7 +373,7 @@ class Rolling:
             )
             return
         waiting = self._left(view)
-        eligible = [s for s in plan.successors(view) if s not in waiting]
+        eligible = [s for s in order.successors(view) if s not in waiting]
         if not eligible:
             raise NotDone(no_successor(view, leader))
         self._handed_over = True

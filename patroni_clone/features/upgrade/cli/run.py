@@ -16,6 +16,8 @@ from datetime import datetime
 import click
 from msgspec.structs import replace
 
+from ....cli.rolling import order
+from ....cli.rolling.snapshot import Server, View, take_snapshot
 from ....cli.selection import confirm_in, confirm_in_group, name_group
 from ....cli.session import ApiError, ClusterConnection, Session
 from ....domain.advice import patronictl
@@ -27,9 +29,8 @@ from ....domain.values import format_major, lookup
 from ....rules.data_version import FAILED
 from ....system.polling import polls
 from ..keeping import permanent_logical_slots
-from . import major, plan
+from . import major
 from .major import UpgradeOptions
-from .snapshot import Server, View, take_snapshot
 
 POLL_SECONDS = 1.0
 DCS_TIMEOUT_SECONDS = 120.0
@@ -378,7 +379,7 @@ def _unfinished(view: View, key: Upgrade) -> list[str]:
     """Return the members that do not run the target version yet, and the reasons why the cluster is not ready."""
     left = [s.name for s in view.servers if s.name != key.reserve and not _runs_target(s.running, key)]
     busy = [key.reserve] if key.reserve else []
-    return left + plan.unready(view, busy)
+    return left + order.unready(view, busy)
 
 
 def _print_result(view: View, key: Upgrade, options: UpgradeOptions, seen: Collection[str] = ()) -> int:

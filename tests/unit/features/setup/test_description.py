@@ -37,6 +37,8 @@ def refusal(text: str, *commands: str) -> str:
     ("lines", "line", "message"),
     [
         ("client: [all]", 3, "client is not a known key. Did you mean clients?"),
+        ("update: {command: 'PGPASSWORD=hunter2 patch'}", 3, "Put the command into a script on the machines"),
+        ("update: {command: !secret patch}", 3, "update.command cannot be a secret"),
         ("ttl: 30", 3, "Put the keys of patroni.yml below local, and those of edit-config below dynamic"),
         ("ports:\n  web: 8080", 4, "ports.web is not a known key. Use one of postgresql, rest,"),
         ("repository:\n  location: /b\n  password: hunter2", 5, "repository.password is not a known key"),

@@ -2,11 +2,12 @@
 
 import pytest
 
-from patroni_clone.features.setup.installing.etcd_servers import _current_list, _Listed
+from patroni_clone.features.setup.host.voters import EtcdServer
+from patroni_clone.features.setup.installing.etcd_servers import _current_list
 
-NEVER_RUN = [_Listed(number, (f"peer{number}",)) for number in (1, 2, 3)]
-EARLIER = [_Listed(number, (f"peer{number}",), client_urls=("client",)) for number in (1, 2, 3)]
-CURRENT = [_Listed(4, ("peer1",), learner=True), *EARLIER[1:]]
+NEVER_RUN = [EtcdServer(number, (f"peer{number}",)) for number in (1, 2, 3)]
+EARLIER = [EtcdServer(number, (f"peer{number}",), client_urls=("client",)) for number in (1, 2, 3)]
+CURRENT = [EtcdServer(4, ("peer1",), learner=True), *EARLIER[1:]]
 
 
 @pytest.mark.parametrize(

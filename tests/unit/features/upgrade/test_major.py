@@ -6,13 +6,14 @@ import pytest
 from click.testing import CliRunner
 from msgspec.structs import replace
 
+from patroni_clone.cli.rolling import order
+from patroni_clone.cli.rolling.snapshot import View
 from patroni_clone.ctl import ctl
 from patroni_clone.domain.advice import Reader, set_reader
 from patroni_clone.domain.upgrading import Examination, Upgrade, UpgradeFinding, read_examination, unexamined
-from patroni_clone.features.upgrade.cli import plan, rolling
+from patroni_clone.features.upgrade.cli import rolling
 from patroni_clone.features.upgrade.cli.major import UpgradeOptions, already_upgraded, combine_findings
 from patroni_clone.features.upgrade.cli.run import _candidates, _expect_no_pause, _print_result, _progress_lines
-from patroni_clone.features.upgrade.cli.snapshot import View
 from patroni_clone.features.upgrade.postgresql.target import sibling
 from tests.support.rules import member
 from tests.support.upgrade_plans import server, view
@@ -24,11 +25,11 @@ def test_a_member_that_keeps_the_old_data_is_named_with_what_ends_that() -> None
     """Not only as one that is down."""
     key = Upgrade("a", "15", "18", "a", "done", reserve="c")
     kept = replace(view(server("b"), server("c", state="stopped")), upgrade=key)
-    assert "c is down and has the data of PostgreSQL 15" in plan.permanent_obstacle(kept)
+    assert "c is down and has the data of PostgreSQL 15" in order.permanent_obstacle(kept)
     [found] = combine_findings(kept, [], replace(REQUEST, major=190000)).findings
     assert "patronictl upgrade --finish or patronictl upgrade --back" in found.text
     beside = replace(kept, upgrade=replace(key, reserve="", holders=("a", "b")))
-    assert plan.permanent_obstacle(beside) == "", "nobody is down: minor versions can go on"
+    assert order.permanent_obstacle(beside) == "", "nobody is down: minor versions can go on"
     assert "a, b still have" in combine_findings(beside, [], REQUEST).findings[0].text
 
 

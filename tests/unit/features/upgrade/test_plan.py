@@ -7,50 +7,51 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from patroni_clone.cli.rolling import order
+from patroni_clone.cli.rolling.snapshot import View, read_server
 from patroni_clone.domain.advice import Reader, set_reader
 from patroni_clone.domain.cluster import Failover, Member
 from patroni_clone.features.upgrade.cli import plan, rolling
 from patroni_clone.features.upgrade.cli.plan import Wanted
-from patroni_clone.features.upgrade.cli.snapshot import View, read_server
 from tests.support.upgrade_plans import NEW, NOON, OLD, server, stranded, view
 
 
-def order(found: View) -> str:
-    return "".join(s.name for s in plan.order(found))
+def ordered(found: View) -> str:
+    return "".join(s.name for s in order.order(found))
 
 
 def test_a_bad_release_is_tried_where_it_costs_least() -> None:
     nofailover = server("e", tags={"nofailover": True})
-    assert order(view(server("b"), server("c"), nofailover, server("d"), synchronous=("b",))) == "ecdba"
+    assert ordered(view(server("b"), server("c"), nofailover, server("d"), synchronous=("b",))) == "ecdba"
 
 
 def test_replicas_that_others_follow_come_after_these() -> None:
     chain = (server("b"), server("c", tags={"replicatefrom": "b"}), server("d", tags={"replicatefrom": "c"}))
-    assert order(view(*chain, server("e"))) == "decba"
+    assert ordered(view(*chain, server("e"))) == "decba"
 
 
 @pytest.mark.parametrize("names", [("b", "c"), ("c", "b"), ("b", "x")])
 def test_tags_in_a_circle_or_to_nobody_end(names: tuple[str, str]) -> None:
     found = view(server("b", tags={"replicatefrom": names[1]}), server("c", tags={"replicatefrom": names[0]}))
-    assert sorted(order(found)) == ["a", "b", "c"]
-    assert order(found)[-1] == "a"
+    assert sorted(ordered(found)) == ["a", "b", "c"]
+    assert ordered(found)[-1] == "a"
 
 
 def test_standbys_that_cannot_load_the_wal_receiver_are_restarted_although_they_do_not_stream() -> None:
     found = view(stranded("b"), stranded("c"), synchronous=("b", "c"))
-    assert plan.unready(found) == []
+    assert order.unready(found) == []
     assert plan.may_begin(found, found.replicas[0], (), 2)
     assert [step.text for step in plan.steps(found, Wanted(), "switchover")] == ["restart"] * 2 + ["switchover to b"]
-    assert plan.successors(found) == []
+    assert order.successors(found) == []
 
 
 def test_such_standbys_come_first_and_after_their_upstreams() -> None:
-    assert order(view(server("b"), stranded("c", replicatefrom="d"), stranded("d"))) == "dcba"
+    assert ordered(view(server("b"), stranded("c", replicatefrom="d"), stranded("d"))) == "dcba"
 
 
 def test_a_standby_that_does_not_stream_for_another_reason_prevents_the_restarts() -> None:
-    assert plan.unready(view(server("b", streaming=False))) == ["b is not streaming"]
-    assert plan.unready(view(replace(stranded("b"), running=NEW))) == ["b is not streaming"]
+    assert order.unready(view(server("b", streaming=False))) == ["b is not streaming"]
+    assert order.unready(view(replace(stranded("b"), running=NEW))) == ["b is not streaming"]
 
 
 def test_the_members_that_need_a_restart() -> None:
@@ -106,23 +107,23 @@ def test_an_older_version_has_to_be_named() -> None:
 )
 def test_nothing_begins_while_a_replica_is_not_well(changes: dict[str, Any], text: str) -> None:
     found = view(server("b"), server("c", **changes))
-    assert plan.unready(found) == [text]
-    assert plan.unready(found, busy=["c"]) == []
-    assert plan.unready(replace(found, leader=None)) == ["there is no leader"]
+    assert order.unready(found) == [text]
+    assert order.unready(found, busy=["c"]) == []
+    assert order.unready(replace(found, leader=None)) == ["there is no leader"]
     follower = server("d", tags={"replicatefrom": "c"}, streaming=False)
-    assert plan.unready(view(server("b"), server("c"), follower), busy=["c"]) == []
+    assert order.unready(view(server("b"), server("c"), follower), busy=["c"]) == []
 
 
 def test_a_scheduled_switchover_has_to_be_cancelled_and_a_running_one_is_awaited() -> None:
     set_reader(Reader(cluster="batman"))
     scheduled = replace(view(server("b")), request=Failover("a", None, NOON))
-    assert plan.permanent_obstacle(scheduled) == (
+    assert order.permanent_obstacle(scheduled) == (
         "In this cluster, a switchover is scheduled for 2026-12-20 12:00:00+00:00. "
         "Cancel it with: patronictl flush batman switchover"
     )
     running = replace(scheduled, request=Failover(None, "b"))
-    assert plan.permanent_obstacle(running) == ""
-    assert plan.unready(running) == ["a failover is in progress"]
+    assert order.permanent_obstacle(running) == ""
+    assert order.unready(running) == ["a failover is in progress"]
 
 
 def test_what_is_never_restarted_together() -> None:
@@ -145,7 +146,7 @@ def test_the_successor_is_synchronous_then_preferred_then_the_closest() -> None:
     near, far = server("b", position=90), server("c", position=50)
     preferred = server("d", position=10, tags={"failover_priority": 5})
     never = server("e", tags={"nofailover": True})
-    names = lambda found: [s.name for s in plan.successors(found)]  # noqa: E731
+    names = lambda found: [s.name for s in order.successors(found)]  # noqa: E731
     assert names(view(far, near, preferred, never)) == ["d", "b", "c"]
     assert names(view(far, near, preferred, synchronous=("c",))) == ["c"]
     assert names(view(replace(near, streaming=False))) == []

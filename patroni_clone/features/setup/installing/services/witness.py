@@ -13,10 +13,10 @@ from pathlib import Path
 import click
 
 from .....domain.advice import Logs
-from ... import configuration, fence, printing, probes
+from ... import configuration, fence, printing
 from ...changes import Action, Changes, read_text
 from ...configuration import Layout
-from ...host import machine, running, service
+from ...host import machine, running, service, voters
 from ...plan import VOTER, NeedsOtherMembers, SetupError
 from ...record import Record, parse_config, read_record
 from ..etcd_servers import find_program
@@ -165,16 +165,7 @@ def is_running(record: Record) -> bool:
 
 def has_vote(record: Record) -> bool:
     """Return True if the witness's server has caught up, and belongs to a majority."""
-    plan, layout = record.plan, record.layout
-    if not is_running(record):
-        return False
-    if plan.dcs != "raft":
-        healthy = probes.healthy_etcd_servers(plan, read_text(layout.ca) or "", layout.certificate, layout.key)
-        return record.member in healthy
-    settings = RaftSettings.parse(running.read_config(layout)["raft"])
-    voters = survey(settings.as_observer())
-    answer = voters.answers.get(settings.self_addr or "")
-    return answer is not None and answer.address in voters.voters and answer.has_leader and not answer.lacks_state
+    return is_running(record) and record.name in voters.find(record).voting
 
 
 def await_vote(record: Record, seconds: float) -> None:

@@ -1,4 +1,4 @@
-"""Takes a snapshot of the DCS and the members. The command keeps no state of its own, and decides from snapshots."""
+"""Takes a snapshot of the DCS and the members. The commands decide from snapshots alone."""
 
 from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
@@ -6,17 +6,17 @@ from typing import Any
 
 from msgspec import Struct
 
-from ....cli.member_table import dynamic
-from ....cli.session import ApiError, ClusterConnection
-from ....domain.cluster import Failover, Member
-from ....domain.dynamic import Dynamic
-from ....domain.member_status import read_status
-from ....domain.server import WAL_RECEIVER
-from ....domain.tags import Tags
-from ....domain.upgrading import Upgrade
-from ....domain.values import mapping_at, parse_int, slot_name
-from ....postgresql.configuration.parameters import MINIMUMS
-from ....system.worker_pool import map_in_parallel
+from ...domain.cluster import Cluster, Failover, Member
+from ...domain.dynamic import Dynamic
+from ...domain.member_status import read_status
+from ...domain.server import WAL_RECEIVER
+from ...domain.tags import Tags
+from ...domain.upgrading import Upgrade
+from ...domain.values import mapping_at, parse_int, slot_name
+from ...postgresql.configuration.parameters import MINIMUMS
+from ...system.worker_pool import map_in_parallel
+from ..member_table import dynamic
+from ..session import ApiError, ClusterConnection
 
 ASK_SECONDS = 5.0
 
@@ -127,7 +127,11 @@ class View(Struct, frozen=True):
 
 def take_snapshot(dcs: ClusterConnection) -> View:
     """Read the DCS, and then query all members in parallel. Raises ClickException if the DCS is unreachable."""
-    cluster = dcs.read()
+    return snapshot_of(dcs, dcs.read())
+
+
+def snapshot_of(dcs: ClusterConnection, cluster: Cluster) -> View:
+    """Query all members of a cluster that the caller has read."""
     servers = tuple(map_in_parallel(lambda member: _query_member(dcs, member), cluster.members))
     settings = dynamic(cluster)
     active = settings.synchronous_mode != "off" and cluster.sync.active
