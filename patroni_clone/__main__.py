@@ -73,6 +73,7 @@ def argument_parser() -> argparse.ArgumentParser:
         metavar="PID",
         help="Make a running daemon reload its configuration, and fail if it cannot.",
     )
+    parser.add_argument("--successor", type=int, help=argparse.SUPPRESS)
     parser.add_argument("--dsn", help="With --generate-config, connect as a superuser with this connection string.")
     group = parser.add_argument_group("options for --validate-config")
     group.add_argument(
@@ -114,14 +115,14 @@ def _run(arguments: Sequence[str] | None) -> int:
         parser.error(console.encoding_problem(error))
     if tool is not None:
         return tool
-    return _run_daemon(given.configfile)
+    return _run_daemon(given.configfile, given.successor)
 
 
-def _run_daemon(config_file: str | None) -> int:
+def _run_daemon(config_file: str | None, link: int | None) -> int:
     if os.getpid() == 1:
         return supervise([sys.executable, "-m", "patroni_clone", *sys.argv[1:]])
     use_lean_imports()  # It precedes the first use of `run`, which imports the daemon.
-    return run(config_file)
+    return run(config_file, link)
 
 
 def _run_tool(given: argparse.Namespace) -> int | None:

@@ -50,6 +50,7 @@ lazy from .cli import (
     pause,
     query,
     remove,
+    replace_daemons,
     standby_cluster,
     status,
     switchover,
@@ -318,7 +319,12 @@ def _restart(
     session: Session, /, cluster_name: str, member_names: tuple[str, ...], group: int | None, **options: Any
 ) -> None:
     choice = {key: options.pop(key) for key in ("role", "any_one", "force")}
-    maintenance.restart(session, cluster_name, member_names, group, maintenance.RestartOptions(**options), **choice)
+    if not options.pop("daemon"):
+        maintenance.restart(session, cluster_name, member_names, group, maintenance.RestartOptions(**options), **choice)
+    elif any(options.values()):
+        raise click.UsageError("--daemon excludes --scheduled, --pg-version, --pending, --timeout and --hold")
+    else:
+        replace_daemons.run(session, cluster_name, member_names, group, **choice)
 
 
 @ctl.command("upgrade", help="Upgrade PostgreSQL to a new minor or major version.")

@@ -60,7 +60,7 @@ _VOTE_RETRY_SECONDS = 1.0  # a repeated request for a vote wakes the loop at mos
 class HaLoop:
     """This member's loop. It implements `domain.node.Node` for the REST API, which documents those methods.
 
-    Any thread may call the public methods, except `run` and `run_cycle`."""
+    Any thread may call the public methods, except `run`, `run_cycle` and `let_go`."""
 
     def __init__(
         self,
@@ -143,6 +143,16 @@ class HaLoop:
         self._enforcer.end()
         self._requests.close()
         return 0 if fatal is None else 1
+
+    def let_go(self) -> None:
+        """Stop renewing and enforcing the lease, because another daemon takes over. No cycle may follow."""
+        self._keeper.end()
+        self._enforcer.end()
+        self._requests.close()
+
+    def note_take_over(self) -> None:
+        """Record that the previous daemon may have consented to a leader in failsafe mode until now."""
+        self._state.apply(observed_memory.daemon_started(self._parts.runtime.monotonic()))
 
     def run_cycle(self) -> str:
         """Run one cycle and return its message. This never raises, so that the next cycle can always run."""

@@ -96,6 +96,7 @@ FAILOVER = combined(
 )
 RESTART = combined(
     flag("--any", "any_one", help="Restart only one of the selected members."),
+    flag("--daemon", help="Replace the daemons with the installed program instead, and leave PostgreSQL running."),
     option_scheduled,
     text_option("--pg-version", "version", help="Restart only servers older than this version, such as 16.4."),
     flag("--pending", help="Restart only members that have a pending restart."),

@@ -60,7 +60,7 @@ def import_features(config: Config) -> None:
     """Import all that the daemon still needs, before it waits for the DCS. An upgrade may then replace the files."""
     from ..postgresql import OtherSite  # noqa: F401
     from ..reports.inspector import collector, configuration_file  # noqa: F401
-    from . import initial_configuration  # noqa: F401
+    from . import initial_configuration, name_check, upstream_check  # noqa: F401
 
     if config.effective.get("citus"):
         from ..features.citus import attachments, conversion  # noqa: F401

@@ -7,7 +7,6 @@ missing driver.
 import gc
 import logging
 import os
-import re
 import shutil
 import signal
 import threading
@@ -16,20 +15,17 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext
 from functools import partial
 from types import FrameType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, NoReturn
 
 from .. import RELEASE, __version__
 from ..api import RestApi
 from ..config import Config
-from ..dcs import ChangeKind, Dcs, DcsConfigError, DcsError, DcsRefused, create_dcs, section_of
+from ..dcs import ChangeKind, Dcs, DcsError, DcsRefused, create_dcs, section_of
 from ..dcs.factory import client_section
 from ..domain.cluster import STATUS, Cluster
-from ..domain.node import NodeStatus
-from ..domain.parameter import Catalogue
-from ..domain.reporting.remarks import Remark, configuration_remark
+from ..domain.reporting.remarks import Remark
 from ..domain.server import DataDir, Role, StopMode
 from ..ha import HaLoop
-from ..log.remarks import Remarks, log_failure
 from ..log.writer import Logs
 from ..loop.known_peers import KnownPeers
 from ..loop.log import log_and_continue
@@ -44,19 +40,17 @@ from ..reports.events.incident_reports import guardian_kill
 from ..reports.inspector.switchover import probe_switchover
 from ..reports.loop_reports import LoopReports
 from ..reports.probes.leader_watch import LeaderWatch
+from ..reports.recording.location import recording_location
 from ..reports.recording.recorder import Recorder
 from ..rest.events import EventSource
 from ..rest.handlers import DaemonServices
 from ..rest.listener import wait_for_name_server
 from ..rest.overview import Reporter
-from ..rest.settings import RestConfigError, advertised_url, read_settings
-from ..rules.member_key import Identity
-from ..rules.memory.rewind_memory import Rewind
+from ..rest.settings import advertised_url, read_settings
+from ..rules.member_key import Identity, is_position_stale
 from ..rules.reason_codes import Code
-from ..rules.replication import slots
-from ..rules.startup.divergence import diverged_remark
 from ..rules.steps import Decision, Reason, done
-from ..system import foreign_unit, helper_processes
+from ..system import helper_processes
 from ..system.data_directory_lock import Claim
 from ..system.declared_waits import is_waiting
 from ..system.notify import Notifier, extending_timeout
@@ -68,13 +62,16 @@ from ..watchdog import Watchdog
 from ..watchdog.guardian_client import GuardianClient
 from . import dcs_reading
 from .last_scope import LastScope
+from .own_remarks import OwnRemarks, unit_status
+from .succession import predecessor
+from .succession.predecessor import Launch, Predecessor
+from .succession.successor import Successor
 
 if TYPE_CHECKING:
     from ..postgresql import Postgresql
 
 logger = logging.getLogger(__name__)
 
-_POSITION_SECONDS = 1.0
 RETRY_SECONDS = 5.0
 EXTENSION_SECONDS = 60.0
 """The time by which each notification extends systemd's timeout."""
@@ -97,9 +94,13 @@ class Daemon:
     _watchdog: Watchdog
     _guardian: GuardianClient
 
-    def __init__(self, config: Config, logs: Logs, notifier: Notifier, scripts: Mapping[str, str]) -> None:
+    def __init__(
+        self, config: Config, logs: Logs, notifier: Notifier, scripts: Mapping[str, str], launch: Launch
+    ) -> None:
         """`scripts` holds the environment variables that only the user's scripts get."""
         self._config, self._logs, self._notifier, self._scripts = config, logs, notifier, scripts
+        self._predecessor = Predecessor(launch, config, notifier)
+        self._successor: Successor | None = None  # It is set until this daemon has taken over from a running one.
         self._stopping = False
         self._stop_cause = ""
         self._serving = False  # It becomes True when all parts exist, so that other threads may call the loop.
@@ -107,15 +108,14 @@ class Daemon:
         self._reload_wanted = False  # A SIGHUP that arrives during the start is passed to the loop later.
         self._reload_failed = False
         self._reload_listener = ReloadListener()
-        self._daemon_remarks = Remarks()
+        self._remarks = OwnRemarks(config)
         self._claims: list[Claim] = []  # It has each data directory used so far, because an upgrade may switch.
 
-    def run(self) -> int:
+    def run(self, successor: Successor | None = None) -> int:
         """Start the parts, run the loop until the daemon is stopped, and return the exit code.
 
-        A `Claim` reserves the data directory. Unless another daemon holds it, the `StartupGuard` supervises a running
-        server until the DCS responds. If another daemon uses this member's name, this one exits or waits."""
-        self._stop_alarm = EventAlarm()
+        With `successor`, this daemon replaces a running one."""
+        self._stop_alarm, self._successor = EventAlarm(), successor
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, self._on_stop_signal)
         signal.signal(signal.SIGHUP, self._on_reload_signal)
@@ -125,6 +125,8 @@ class Daemon:
         effective = self._config.effective
         names = effective["name"], effective["scope"], RELEASE, __version__
         logger.info("Member %s of cluster %s: patroni_clone %s, with the interfaces of Patroni %s", *names)
+        if successor:
+            successor.await_turn(self._config, PROGRAMS)
         self._claim = Claim(str(effective["postgresql"]["data_dir"]))
         if self._claim.holder is not None:
             text = "Another daemon (pid %s) uses the same postgresql.data_dir, so this one does not touch PostgreSQL"
@@ -132,38 +134,48 @@ class Daemon:
         self._choose_dcs()
         try:
             from ..postgresql.server.child_programs import SCRIPTS
-            from . import name_check, upstream_check
             from .feature_list import import_features
-            from .startup_guard import StartupGuard
 
             import_features(self._config)
             SCRIPTS.update(self._scripts)  # the guard may already run scripts and start the server
-            guard = StartupGuard(self._config) if self._claim.holder is None else None
             # The start may have to wait for the DCS or other members, or undo an upgrade.
             with extending_timeout(self._notifier, EXTENSION_SECONDS):
-                with guard or nullcontext():
-                    # The loop begins only when the REST API listens, and until then a primary needs supervision.
-                    wait_for_name_server(read_settings(effective["restapi"]))
-                    self._notifier.status("waiting for the DCS")
-                    self._connect_to_dcs()
-                    view = self._first_view()
-                name_check.refuse_second_daemon(view, self._config.effective, self._claim.holder)
-                if name_check.is_in_use(self._dcs, view, self._config.effective):
-                    self._notifier.status("waiting for the keys of another daemon with this name to expire")
-                    with guard or nullcontext():
-                        view = name_check.wait_without_limit(effective["name"], self._dcs.get_cluster)
-                self._notifier.status("starting")
-                self._choose_configuration(view)
-                self._choose_version(view)
-                if upstream_check.wait_for_upstream(self._config, view, self._first_view):
-                    view = self._first_view()
-                    self._choose_configuration(view)
-                self._make_parts(view)
-            if guard is not None and guard.promised is not None:  # It has consented to a leader in failsafe mode.
-                self._loop.accept_failsafe(guard.promised)
+                self._start()
             return self._serve()
         finally:
             self._dcs.close()
+
+    def _start(self) -> None:
+        """Wait for the DCS, and create the parts. If another daemon uses this member's name, exit or wait.
+
+        Unless another daemon holds the `Claim`, the `StartupGuard` supervises a running server until the DCS responds.
+        A successor needs neither the guard nor the check of the name."""
+        from . import name_check, upstream_check
+        from .startup_guard import StartupGuard
+
+        effective, inherits = self._config.effective, self._successor is not None and self._claim.holder is None
+        guard = StartupGuard(self._config) if self._claim.holder is None and not inherits else None
+        with guard or nullcontext():
+            if not inherits:  # The loop begins only when the REST API listens, and a primary needs supervision.
+                wait_for_name_server(read_settings(effective["restapi"]))
+            self._notifier.status("waiting for the DCS")
+            self._connect_to_dcs()
+            view = self._first_view()
+        if not inherits:
+            name_check.refuse_second_daemon(view, self._config.effective, self._claim.holder)
+        if not inherits and name_check.is_in_use(self._dcs, view, self._config.effective):
+            self._notifier.status("waiting for the keys of another daemon with this name to expire")
+            with guard or nullcontext():
+                view = name_check.wait_without_limit(effective["name"], self._dcs.get_cluster)
+        self._notifier.status("starting")
+        self._choose_configuration(view)
+        self._choose_version(view)
+        if upstream_check.wait_for_upstream(self._config, view, self._first_view):
+            view = self._first_view()
+            self._choose_configuration(view)
+        self._make_parts(view)
+        if guard is not None and guard.promised is not None:  # It has consented to a leader in failsafe mode.
+            self._loop.accept_failsafe(guard.promised)
 
     # ---------------------------------------------------------------- creating the parts
 
@@ -259,13 +271,15 @@ class Daemon:
         self._claims.append(Claim(settings.data_dir))
         self._peers = Peers(config.effective)
         self._api_url = advertised_url(config.effective["restapi"])
-        directory, scope = _recording_location(config.effective), str(config.effective["scope"])
+        directory, scope = recording_location(config.effective), str(config.effective["scope"])
         self._recorder = Recorder(
             *directory, lambda: self._server.runtime.disk_silent(), scope, self._dcs.report_decision
         )
         program = os.path.basename(settings.program("postgres"))
         self._guardian = GuardianClient(settings.data_dir, program, self._guardian_killed)
         self._watchdog = Watchdog(config.effective["watchdog"], config.timing, self._guardian)
+        if self._successor:
+            self._successor.inherit_device(self._watchdog)
         wake = partial(self._notify_loop, HaLoop.wake)
         self._health_checker = HealthChecker(self._server.runtime, self._watchdog.execute, wake, self._watchdog.ready)
         self._last_scope = LastScope(settings.data_dir, self._api_url)
@@ -343,14 +357,20 @@ class Daemon:
         )
         services = DaemonServices(
             logs=self._logs,
-            remarks=self._remarks,
+            remarks=lambda catalogue: self._remarks.with_those_of_file(self._unapplied(), catalogue),
             reload_losses=self._config.reload_losses,
             session_lost=server.runtime.heartbeat.is_lost,
+            replace=lambda: self._predecessor.replace(self._replaceable),
             check_switchover=self._check_switchover,
             events=EventSource(self._recorder.events, remaining_peers, self._recorder.incidents),
             reporter=self._reporter,
         )
         self._rest = RestApi(self._loop, effective, services, self._recorder.noted, features=features)
+        self._replaceable = predecessor.Parts(
+            dcs=self._dcs, on_raft=self._dcs_section == "raft", loop=self._loop, rest=self._rest,
+            watchdog=self._watchdog, data_dir=lambda: server.settings.data_dir, obstacle=self._reason_to_stay,
+            let_go=self._let_go, exit=self._exit_after_hand_over,
+        )  # fmt: skip
 
     def _follow_data_directory(self) -> None:
         """Move the claim, the guardian and the known peers to the data directory of another major version."""
@@ -372,34 +392,19 @@ class Daemon:
         return Identity(server.conn_url(), self._api_url, server.settings.proxy_url, remarks, logins, kept, fingerprint)
 
     def _unapplied(self) -> list[Remark]:
-        """Return what the daemon has refused or failed to do."""
-        remarks = self._daemon_remarks
-        remarks.put("configuration", *self._config.unapplied.values())
-        remarks.put("DCS files", *self._dcs.remarks)
-        remarks.put("DCS settings", self._dcs.backend.reload_failure)
-        if (obs := self._loop.last) is not None:
-            remarks.put("slot definitions", *slots.complaints(obs))
-            diverged = obs.memory.divergence.rewind in (Rewind.FAILED, Rewind.FOREIGN)
-            keeps_commits = bool(obs.memory.election.note.broken)
-            remarks.put("divergence", diverged_remark(obs.name, keeps_commits=keeps_commits) if diverged else "")
-        return [*remarks.published(), *self._server.runtime.remarks.published()]
-
-    def _remarks(self, catalogue: Catalogue) -> list[Remark]:
-        """Return the answer to GET /remarks. A text that the member key has too keeps the kind that it has there."""
-        of_file = map(configuration_remark, self._config.remarks(catalogue))
-        return list({remark.text: remark for remark in (*of_file, *self._unapplied())}.values())
+        return [*self._remarks.unapplied(self._dcs, self._loop.last), *self._server.runtime.remarks.published()]
 
     # ---------------------------------------------------------------- serving
 
     def _serve(self) -> int:
-        self._rest.start()
+        self._rest.start(self._successor.inherit_listener() if self._successor else None)
         self._recorder.noted(Decision(message=f"The daemon has started (patroni_clone {RELEASE})", kind="daemon"))
         self._serving = True
         if self._reload_wanted:
             self._loop.request_reload()
         self._notifier.ready()
         try:
-            if self._stopping:  # the process is already exiting
+            if self._stopping and not self._successor:  # the process is already exiting
                 return 0
             code = self._run_loop()
             if code and self._server.bootstrap_error:  # Operators read the last line of the log first.
@@ -410,16 +415,40 @@ class Daemon:
             self._reload_listener.close()
             self._close_rest()
             self._server.runtime.callbacks.finish(SCRIPT_SECONDS)
-            self._peers.close()
-            self._survey.close()
-            self._election_note.close()
-            self._recorder.close()
-            self._health_checker.close()
-            for feature in self._features:
-                feature.loop.close()
-            self._guardian.prepare(False)  # A guardian that is still armed keeps running.
-            self._guardian.drop_killer()
+            self._close_parts()
             helper_processes.wait_for_children()
+
+    def _close_parts(self) -> None:
+        self._peers.close()
+        self._survey.close()
+        self._election_note.close()
+        self._recorder.close()
+        self._health_checker.close()
+        for feature in self._features:
+            feature.loop.close()
+        self._guardian.prepare(False)  # A guardian that is still armed keeps running.
+        self._guardian.drop_killer()
+
+    def _reason_to_stay(self) -> str:
+        """Return what would be cut short if another daemon replaced this one now, or an empty string."""
+        reasons = [feature.loop.reason_to_keep_daemon() for feature in self._features]
+        reasons += ["a callback is running"] if self._server.runtime.callbacks.is_running else []
+        reasons += ["the disk is slow"] if self._election_note.is_writing or self._server.runtime.disk_silent() else []
+        return next(filter(None, reasons), "")
+
+    def _let_go(self) -> None:
+        self._serving = False
+        self._loop.let_go()
+        self._close_parts()
+        self._server.close()
+        self._dcs.close()
+        for claim in (self._claim, *self._claims):
+            claim.release()
+
+    def _exit_after_hand_over(self) -> NoReturn:
+        self._close_rest()
+        self._logs.close()
+        os._exit(0)
 
     def _run_loop(self) -> int:
         """Run the loop to its regular end, because a bug must not leave the server without supervision."""
@@ -440,6 +469,8 @@ class Daemon:
         The REST API answers until the server is down, so that clients are sent here for as long as they are served."""
         while not self._stop_alarm.wait(3600):
             pass
+        if successor := self._successor:
+            successor.may_stop.wait()
         if not self._serving:  # nothing runs yet that would have to be stopped
             logger.info("The daemon is stopping because %s", self._stop_cause)
             os._exit(0 if self._logs.close() else EXIT_LOG_LOST)
@@ -457,6 +488,12 @@ class Daemon:
             logger.exception("The REST API could not be stopped")
 
     def _after_cycle(self) -> None:
+        if successor := self._successor:
+            self._rest.take_over()
+            successor.dismiss_predecessor()
+            self._loop.note_take_over()
+            self._successor = None
+        self._predecessor.after_cycle(self._replaceable)
         self._notifier.alive()
         with log_and_continue:
             for deletion in self._server.runtime.inventory.take_deletions():
@@ -465,7 +502,9 @@ class Daemon:
                 self._recorder.noted(Decision(message=events.popleft(), kind="replication"))
         status = self._loop.status()
         server = status.server
-        self._report_to_systemd(status)
+        self._notifier.status(unit_status(status, reload_failed=self._reload_failed))
+        postmaster = self._server.runtime.held_postmaster
+        self._remarks.check_unit(postmaster.pid if postmaster else None)
         with log_and_continue:
             self._inspector.after_cycle(status)
             self._reporter.after_cycle()
@@ -490,24 +529,12 @@ class Daemon:
             gc.collect()
             gc.freeze()
 
-    def _report_to_systemd(self, status: NodeStatus) -> None:
-        """Update the line of `systemctl status`, and warn if another unit controls the server."""
-        notes = {"paused": status.dynamic.pause, "the DCS is unreachable": status.store_silent}
-        notes["the last reload failed"] = self._reload_failed
-        role = "standby" if status.server.role == "replica" else status.server.role
-        member = f"{status.name} in cluster {status.scope}: {role}, {status.server.state}"
-        self._notifier.status("; ".join([member, *(note for note, applies in notes.items() if applies)]))
-        postmaster = self._server.runtime.held_postmaster
-        remark = foreign_unit.remark(postmaster.pid) if postmaster else ""
-        if self._daemon_remarks.put("unit", remark) and remark:
-            logger.warning("%s", remark)
-
     # ---------------------------------------------------------------- called from other threads
 
     def _dcs_changed(self, key: str, kind: ChangeKind) -> None:
         if kind == "evicted":  # Only Kubernetes reports this.
             self._request_stop("its pod has been deleted or replaced")
-        elif self._serving and key == STATUS and _is_position_stale(self._loop.status()):
+        elif self._serving and key == STATUS and is_position_stale(self._loop.status(), time.monotonic()):
             self._loop.wake()
         elif self._serving:
             self._loop.dcs_changed(key, kind)
@@ -529,7 +556,7 @@ class Daemon:
 
     def _on_reload_signal(self, number: int, frame: FrameType | None) -> None:
         self._notifier.reloading()
-        self._reload_wanted = True
+        self._reload_wanted = self._predecessor.was_reloaded = True
         if self._serving:
             self._loop.request_reload()
 
@@ -537,20 +564,10 @@ class Daemon:
 
     def _reload(self, local: bool) -> None:
         """Pass the configuration to all parts, even if one fails. `local` is True if the files were read again."""
-        config, effective = self._config, self._config.effective
+        config, effective, try_reload = self._config, self._config.effective, self._remarks.try_reload
 
         def reload_dcs() -> Sequence[str]:
             return self._dcs.reload(section) if (section := client_section(effective, self._dcs_section)) else ()
-
-        def try_reload(step: Callable[[], Sequence[str] | None]) -> list[str]:
-            """Run one part's reload, and return its failures."""
-            try:
-                return list(step() or ())
-            except (ValueError, OSError, DcsConfigError, RestConfigError) as error:
-                return log_failure(logger, f"Failed to reload {config.place}: {error}")
-            except Exception:
-                logger.exception(text := f"Failed to reload {config.place}")
-                return [text]
 
         log_failures = try_reload(lambda: self._logs.reload(effective["log"]))
         # The timers precede the parts that may wait, because the lock keeper needs them.
@@ -564,9 +581,10 @@ class Daemon:
         server_failed = try_reload(lambda: self._server.reload(effective, config.dynamic, config.timing, force=local))
         failures += try_reload(self._inspector.reload)
         failures += try_reload(reload_dcs)
-        self._daemon_remarks.put("log", *log_failures)
+        self._remarks.put("log", *log_failures)
         self._server.runtime.remarks.put("daemon settings", *failures)  # Unlike those of the log, they harm a restart.
         if local:
+            self._predecessor.was_reloaded = True
             self._reload_failed = bool(log_failures or failures or server_failed or config.unapplied.get("local"))
             self._reload_listener.report(not self._reload_failed)
             self._notifier.ready()
@@ -579,21 +597,3 @@ class Daemon:
         if (wanted.address, wanted.tls is None) == (actual.address, actual.tls is None):
             self._api_url = advertised_url(section)
         return failures
-
-
-def _recording_location(effective: Mapping[str, Any]) -> tuple[str, str]:
-    """Return the directory and the file name prefix for the decision log and the flight recording.
-
-    The directory is `journal_dir`, otherwise `log.dir`, otherwise beside the data directory, but never inside it."""
-    data_dir = os.path.abspath(effective["postgresql"]["data_dir"])
-    directory = effective.get("journal_dir") or effective["log"].get("dir") or os.path.dirname(data_dir)
-    return str(directory), re.sub(r"[^\w.-]", "_", str(effective["name"]))
-
-
-def _is_position_stale(status: NodeStatus) -> bool:
-    """Return True if a standby should publish its WAL position again, because the leader has just published its own.
-
-    `/cluster` shows the difference as the standby's lag. The minimum age keeps the members from waking each other
-    without a pause."""
-    streams = status.server.replication_state == "streaming" and status.action is None
-    return streams and time.monotonic() - status.cluster_at >= _POSITION_SECONDS

@@ -4,7 +4,12 @@ from collections.abc import Mapping
 from typing import Any
 
 _PACKAGE = "patroni_clone"
-_DAEMON = ("patroni_clone.daemon.main", "patroni_clone.features.upgrade.versions", "patroni_clone.system.prerequisites")
+_DAEMON = (
+    "patroni_clone.daemon.main",
+    "patroni_clone.daemon.own_remarks",
+    "patroni_clone.features.upgrade.versions",
+    "patroni_clone.system.prerequisites",
+)
 
 PATRONI_LOGGERS = {
     "patroni.__main__": (*_DAEMON, "patroni_clone.daemon.startup_guard"),

@@ -36,5 +36,7 @@ class Feature(Struct, frozen=True, kw_only=True):
     thread may call it. Each change of a value is a DCS write, so publish a point in time rather than a duration."""
     reason_to_stay_down: Callable[[LoopState], str] = lambda state: ""
     """Returns why an operator must not restart or reinitialize this member, or an empty string."""
+    reason_to_keep_daemon: Callable[[], str] = lambda: ""
+    """Returns a clause about the work that would end if the daemon were replaced now, or an empty string."""
     close: Callable[[], None] = lambda: None
     """Called by the daemon before it exits, to stop the feature's child processes. It must not wait for them."""

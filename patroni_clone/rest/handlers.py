@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from ..config.redact import concealed, mask_for
 from ..domain.advice import READER_HEADER
 from ..domain.cluster import Cluster
-from ..domain.node import Node, Reload, RunCycle
+from ..domain.node import Answer, Node, Reload, RunCycle
 from ..domain.parameter import Catalogue
 from ..domain.ports import SwitchoverCheck
 from ..domain.reporting.diagnosis import MemberFacts
@@ -74,6 +74,8 @@ class DaemonServices(Struct, frozen=True, kw_only=True):
     """Returns the irreversible effects that a reload would have."""
     session_lost: Callable[[], bool] = lambda: False
     """Returns True, without blocking, if PostgreSQL has closed the HA loop's session."""
+    replace: Callable[[], Answer] = lambda: Answer(501)
+    """Replaces the daemon with the installed program, and returns when that has succeeded or failed."""
     check_switchover: SwitchoverCheck | None = None
     events: EventSource = EventSource()
     reporter: Reporter | None = None
@@ -314,6 +316,9 @@ class Handlers:
 
     def restart(self, request: HttpRequest) -> Response:
         return operations.restart(request, self.node, self.waiter)
+
+    def replace_daemon(self, request: HttpRequest) -> Response:
+        return operations.translate(self._services.replace(), {})
 
     def cancel_restart(self, request: HttpRequest) -> Response:
         return operations.cancel_restart(self.waiter)

@@ -173,6 +173,16 @@ _FOR_CLIENTS: tuple[Endpoint, ...] = (
         answers={200: text("cancelled"), 404: text("no restart is scheduled")},
     ),
     Endpoint(
+        "POST", "/replace", Handlers.replace_daemon,
+        "Replace the daemon with the installed program, and leave PostgreSQL running", OPERATION,
+        guarded=True, forwarded=True,
+        answers={
+            200: text("the new daemon has taken over"), 409: text("the daemon is already being replaced"),
+            412: text("the running daemon continues, and the response gives the reason"),
+            503: text("the daemon is stopping, or its successor has failed while it took over"),
+        },
+    ),
+    Endpoint(
         "POST", "/reinitialize", Handlers.reinitialize, "Reinitialize this standby from a base backup", DCS,
         guarded=True, routine=True, forwarded=True, body=Body(s.REINITIALIZE, required=False),
         answers={

@@ -164,9 +164,15 @@ class HttpServer:
         self._call_on_io_thread(lambda: self._swap_listener(listener, done))
         done.wait(5)
 
-    def close(self) -> None:
-        """Stop accepting connections, give pending responses up to `CLOSE_SECONDS`, and close all connections."""
-        self._call_on_io_thread(self._begin_closing)
+    @property
+    def descriptor(self) -> int:
+        return self._listener.fileno()
+
+    def close(self, *, await_requests: bool = False) -> None:
+        """Stop accepting connections, give pending responses up to `CLOSE_SECONDS`, and close all connections.
+
+        With `await_requests`, the clients that have not yet sent their requests get that time too."""
+        self._call_on_io_thread(lambda: self._begin_closing(await_requests))
         if self._thread.ident is not None:
             self._thread.join(CLOSE_SECONDS + 2)
 
@@ -228,10 +234,11 @@ class HttpServer:
             self._accepting = False
         self._listener.close()
 
-    def _begin_closing(self) -> None:
+    def _begin_closing(self, await_requests: bool) -> None:
         self._closing_at = time.monotonic() + CLOSE_SECONDS
         self._close_listener()
-        for connection in [c for c in self._connections.values() if c.state in (State.HANDSHAKE, State.READ)]:
+        unfinished = () if await_requests else (State.HANDSHAKE, State.READ)
+        for connection in [c for c in self._connections.values() if c.state in unfinished]:
             self._drop(connection)
 
     def _swap_listener(self, listener: socket.socket | None, done: threading.Event) -> None:

@@ -8,6 +8,7 @@ from msgspec import Struct, to_builtins
 from .. import __version__
 from ..domain.health import Fault
 from ..domain.kept_data import KeptDirectory
+from ..domain.node import NodeStatus
 from ..domain.pods import predecessor_name
 from ..domain.reporting.diagnosis import RefusedLogin
 from ..domain.reporting.remarks import Remark, for_member_key
@@ -23,6 +24,7 @@ from .step_down import assessment, unreachable_primary
 LOCAL_COMMITTERS, MOST_LOCAL_COMMITTERS = "local_committers", 20
 _MOST_KEPT = 10  # Only the largest kept directories are listed, because every member reads the key in every cycle.
 _WITH_POSITION = (PgState.RUNNING, PgState.RESTARTING, PgState.STARTING)
+_POSITION_SECONDS = 1.0
 
 
 class Identity(Struct, frozen=True):
@@ -159,3 +161,12 @@ def _add_position(data: dict[str, Any], obs: Observation) -> None:
                 data[name] = value
     if server.timeline:
         data["timeline"] = server.timeline
+
+
+def is_position_stale(status: NodeStatus, now: float) -> bool:
+    """Return True if a standby should publish its WAL position again, because the leader has just published its own.
+
+    `/cluster` shows the difference as the standby's lag. The minimum age keeps the members from waking each other
+    without a pause."""
+    streams = status.server.replication_state == "streaming" and status.action is None
+    return streams and now - status.cluster_at >= _POSITION_SECONDS

@@ -34,6 +34,9 @@ class Claim:
             if error.errno == errno.EADDRINUSE:
                 self.holder = _listener_pid(address)
 
+    def release(self) -> None:
+        self._socket.close()
+
 
 def _identity(data_dir: str) -> str:
     """Return a string that identifies a directory under any of its paths, even before it exists.

@@ -2,6 +2,7 @@
 
 import logging
 import os
+import select
 import socket
 import threading
 import time
@@ -11,6 +12,8 @@ from contextlib import contextmanager
 from .threads import start_thread
 
 logger = logging.getLogger(__name__)
+
+_BARRIER_SECONDS = 1.0
 
 
 class Notifier:
@@ -60,12 +63,30 @@ class Notifier:
         if self.watchdog_interval:
             self._send("WATCHDOG=1")
 
-    def _send(self, state: str) -> OSError | None:
+    @property
+    def can_pass_on(self) -> bool:
+        """False if there is no unit, or if the notifications come from within a container."""
+        return bool(self._address) and os.path.isdir("/run/systemd/system")
+
+    def pass_on(self, pid: int) -> None:
+        """Make another process the unit's main process, wait until systemd has read that, and send nothing more."""
+        self._send(f"MAINPID={pid}")
+        waiting, passed = os.pipe()
+        self._send("BARRIER=1", passed)  # systemd closes the descriptor when it has handled the earlier messages.
+        os.close(passed)
+        poll = select.poll()
+        poll.register(waiting, select.POLLHUP)
+        poll.poll(_BARRIER_SECONDS * 1000)
+        os.close(waiting)
+        self._address = ""
+
+    def _send(self, state: str, *descriptors: int) -> OSError | None:
         if self._address:
             try:
                 with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as client:
                     client.settimeout(2)
-                    client.sendto(state.encode(), self._address)
+                    client.connect(self._address)
+                    socket.send_fds(client, [state.encode()], descriptors)
             except OSError as error:
                 return error
         return None

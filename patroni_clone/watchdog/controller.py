@@ -23,6 +23,8 @@ import time
 from collections.abc import Mapping
 from typing import Any
 
+from msgspec import Struct
+
 from ..domain.timing import Timing
 from ..log.log_once import LogOnce
 from ..system import pidfd
@@ -31,6 +33,14 @@ from .guardian_client import GuardianClient
 from .settings import GUARDIAN, Mode, Settings, seconds_to_give
 
 logger = logging.getLogger(__name__)
+
+
+class ArmedDevice(Struct, frozen=True):
+    """The timeout that a device has accepted and its present one, and the monotonic time at which it fires."""
+
+    accepted_timeout: int
+    current_timeout: int
+    acts_at: float
 
 
 class Watchdog:
@@ -258,6 +268,20 @@ class Watchdog:
                 except OSError as error:
                     logger.error("The watchdog %s cannot be fed: %s", self._settings.device, error)
             self._close()
+
+    def armed_device(self) -> tuple[int, ArmedDevice] | None:
+        """Return what a succeeding daemon needs for `adopt_device`. This daemon must not use the device afterwards."""
+        with self._lock:
+            if self._device is None or self._device_acts_at is None:
+                return None
+            return self._device.fileno(), ArmedDevice(self._armed_timeout, self._current_timeout, self._device_acts_at)
+
+    def adopt_device(self, descriptor: int, armed: ArmedDevice) -> None:
+        """Take over a device without feeding it, which only a renewal of the lock may do. Raises OSError."""
+        with self._lock:
+            self._device = DRIVERS[self._settings.driver](self._settings.device, descriptor)
+            self._armed_timeout, self._current_timeout = armed.accepted_timeout, armed.current_timeout
+            self._device_acts_at = armed.acts_at
 
     # ---------------------------------------------------------------- called with `_lock` held
 

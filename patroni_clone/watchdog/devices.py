@@ -48,8 +48,12 @@ class Device(ABC):
     """True if the device stays armed when the daemon is killed."""
     _flags = os.O_WRONLY | os.O_CLOEXEC
 
-    def __init__(self, path: str) -> None:
-        self._descriptor = os.open(path, self._flags)
+    def __init__(self, path: str, inherited: int | None = None) -> None:
+        """`inherited` is a descriptor for the device, which can be opened only once."""
+        self._descriptor = os.open(path, self._flags) if inherited is None else inherited
+
+    def fileno(self) -> int:
+        return self._descriptor
 
     @abstractmethod
     def set_timeout(self, seconds: int) -> None: ...
@@ -72,8 +76,8 @@ class Device(ABC):
 class LinuxDevice(Device):
     """A Linux watchdog device such as `/dev/watchdog`. Opening the device arms it."""
 
-    def __init__(self, path: str) -> None:
-        super().__init__(path)
+    def __init__(self, path: str, inherited: int | None = None) -> None:
+        super().__init__(path, inherited)
         try:
             raw = fcntl.ioctl(self._descriptor, _WDIOC_GETSUPPORT, bytes(_SUPPORT.size))
         except OSError:
@@ -106,8 +110,8 @@ class TestingDevice(Device):
     can_be_disarmed = True
     outlives_daemon = True
 
-    def __init__(self, path: str) -> None:
-        super().__init__(path)
+    def __init__(self, path: str, inherited: int | None = None) -> None:
+        super().__init__(path, inherited)
         self._timeout = 60
 
     def set_timeout(self, seconds: int) -> None:

@@ -68,7 +68,7 @@ def _yaml_blocks() -> Iterator[tuple[str, str]]:
                 yield page.name, plain
 
 
-_OF_CLUSTER_FILE = ("cluster:", "local:", "dynamic:", "pgbackrest:")
+_OF_CLUSTER_FILE = ("update:", "cluster:", "local:", "dynamic:", "pgbackrest:")
 
 
 def configurations() -> list[tuple[str, dict[str, Any]]]:

@@ -40,7 +40,13 @@ class Backups:
         self._marking: Thread | None = None
         self._next_marking = Deadline(0)
         self.hooks = Hooks(prepare=self._warn_about_backup)
-        self.loop = Feature(start=self._context.start, after_cycle=self._after_cycle, member_fields=self._member_fields)
+        self.loop = Feature(
+            start=self._context.start,
+            after_cycle=self._after_cycle,
+            member_fields=self._member_fields,
+            reason_to_keep_daemon=lambda: "a backup is running" if self._scheduler.is_backing_up() else "",
+            close=self._scheduler.close,
+        )
         endpoints = rest.endpoints(self._context, self._scheduler)
         self.rest = RestFeature(endpoints=endpoints, metrics=metrics, overview=contribution)
 

@@ -202,6 +202,15 @@ class Scheduler:
         with self._lock:
             return Status(self.report(), tuple(self._jobs.values()))
 
+    def is_backing_up(self) -> bool:
+        status = self.status()
+        is_requested = any(job.state in ("waiting", "running") for job in status.jobs)
+        return is_requested or (status.report is not None and status.report.running is not None)
+
+    def close(self) -> None:
+        """Keep a thread that is reading the repository from beginning a backup."""
+        self._end_term("the daemon is stopping")
+
     def request(self, request: BackupRequest) -> Job:
         """Queue a backup. It begins when the running one has ended. Raises Refused."""
         with self._lock:

@@ -42,7 +42,12 @@ class Poolers:
         self.checks = PoolerProbe(self._context, self._participant.fallback, self._access_files).checks
         self._saved_hold_loaded = False
         self.hooks = replace(self._coordinator.hooks, after_promote=self._follower.after_promote)
-        self.loop = Feature(start=self._context.start, after_cycle=self._after_cycle, member_fields=self._member_fields)
+        self.loop = Feature(
+            start=self._context.start,
+            after_cycle=self._after_cycle,
+            member_fields=self._member_fields,
+            reason_to_keep_daemon=lambda: "the clients of a pooler are being held" if self._holds() else "",
+        )
         self.rest = rest.rest_feature(self._participant.carry_out, self._inspect, lambda facts: self._metrics())
 
     def _after_cycle(self, state: LoopState, action: LongAction) -> None:
@@ -60,12 +65,15 @@ class Poolers:
             fields[HOLD] = to_builtins(self._participant.hold)
         return fields
 
+    def _holds(self) -> bool:
+        hold = self._participant.hold
+        return hold is not None and hold.lasts(self._context.state.parts.runtime.wall().timestamp())
+
     def _metrics(self) -> Iterator[Metric]:
         hold, counts = self._participant.hold, self._participant.counts
         if not self._context.settings().poolers and not counts:
             return
-        lasts = hold is not None and hold.lasts(self._context.state.parts.runtime.wall().timestamp())
-        yield "pooler_hold", "gauge", "1 while this member holds the clients of a pooler, else 0.", lasts
+        yield "pooler_hold", "gauge", "1 while this member holds the clients of a pooler, else 0.", self._holds()
         seconds = (hold.seconds or 0) if hold is not None else 0
         yield "pooler_hold_seconds", "gauge", "Duration of this member's last hold, or 0 if there was none.", seconds
         yield "pooler_holds_total", "counter", "Holds since the daemon was started.", counts["holds"]

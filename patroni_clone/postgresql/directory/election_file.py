@@ -46,6 +46,10 @@ class ElectionFile:
         self._submitted_text = text
         self._pool.submit(self._save)  # If the queue is full, the waiting job writes this text.
 
+    @property
+    def is_writing(self) -> bool:
+        return self._finished_text != self._submitted_text
+
     def close(self) -> None:
         """Wait a few seconds for the last write.
 

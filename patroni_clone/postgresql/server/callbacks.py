@@ -157,6 +157,10 @@ class Callbacks:
             return
         (self._reload_runner if action == "on_reload" else self._runner).run(argv, umask)
 
+    @property
+    def is_running(self) -> bool:
+        return not (self._runner.finish(0) and self._reload_runner.finish(0))
+
     def grant(self, seconds: float) -> None:
         """Give the running script a grace period; see `await_grace`."""
         self._grace_until = time.monotonic() + seconds

@@ -9,7 +9,7 @@ from .assignment import assigner
 class ObservedMemory(Struct, frozen=True):
     """What earlier cycles have observed, so that a rule can detect a change.
 
-    `started_at` is set once, before the first cycle."""
+    `started_at` is set before the first cycle, and again after it if this daemon replaces a running one."""
 
     started_at: float = float("-inf")
     """When this daemon started. It knows nothing about earlier events."""

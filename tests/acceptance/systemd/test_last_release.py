@@ -172,7 +172,7 @@ def poolers_that_accept_md5(cluster: Cluster) -> list[str]:
 
 def install_package(cluster: Cluster, package: str, release: str) -> None:
     """Install a package on all machines, and restart the daemons while the cluster is paused."""
-    pause, restart, show, resume = blocks("maintenance.md", "Upgrade patroni_clone")
+    pause, restart, show, resume = blocks("reference/installation.md", "Restart the daemons in a pause")
     cluster.wait_for("patronictl status")
     cluster.run(pause)
     # The machines' dpkg flushes nothing by itself.

@@ -195,7 +195,7 @@ def test_another_version_of_the_daemon_leaves_the_servers_running(cluster: Mappi
     before = servers(cluster)
     [with_pip] = blocks("reference/installation.md", "Other ways to upgrade")
     cluster["db1"].run(f"cd /root/checkout\n{with_pip.text}", PIP_SECONDS)
-    follow(cluster, blocks("maintenance.md", "Upgrade patroni_clone"))
+    follow(cluster, blocks("reference/installation.md", "Restart the daemons in a pause"))
     assert servers(cluster) == before
     assert "Maintenance mode" not in cluster["db1"].run("patronictl list")
     told = {name: machine.journal().count("so the daemon adopts it") for name, machine in cluster.items()}

@@ -14,6 +14,8 @@ pytestmark = [pytest.mark.ci, pytest.mark.timeout(900)]  # Installing packages t
 STATUS = "systemctl show --value --property StatusText patroni"
 IS_PRIMARY = "curl --silent --fail $address:8008/primary"
 PROCESSES = "ps --user postgres --format stat=,args= | grep -v ^Z"
+DAEMONS = "pgrep --full 'bin/patroni .*[.]yml$'"
+REPLACE = "replace() { patronictl -c $1 restart batman --daemon --force; }; replace"
 PYTHON = "/usr/lib/patroni-clone/bin/python3"
 
 
@@ -134,6 +136,41 @@ def test_a_killed_daemon_is_restarted_and_adopts_its_server(member: Machine) -> 
     assert member.run(POSTMASTER_PID) == server
 
 
+@pytest.mark.parametrize(
+    ("fault", "message"),
+    [
+        ("echo 'name: [' >>/etc/patroni/patroni.yml", "could not take over. /etc/patroni/patroni.yml"),
+        ("sed -i 's/:8008/:8009/' /etc/patroni/patroni.yml", "has changed restapi.listen"),
+        ("sed -i 's|bin_dir: .*|bin_dir: /lost|' /etc/patroni/patroni.yml", "/lost"),
+    ],
+)
+def test_a_daemon_stays_if_its_successor_cannot_start(member: Machine, fault: str, message: str) -> None:
+    daemon = member.run(MAIN_PID)
+    result = member.attempt(f"cp /etc/patroni/patroni.yml /root/ctl.yml; {fault}; {REPLACE} /root/ctl.yml")
+    assert (result.returncode, message in result.stdout) == (1, True), result.stdout
+    assert member.wait_for(f"{DAEMONS} | wc -l | grep -qx 1; {IS_PRIMARY} >/dev/null; {MAIN_PID}") == daemon
+
+
+def test_a_successor_inherits_the_server_the_watchdog_and_the_unit(member: Machine) -> None:
+    member.run("mkfifo -m 666 /run/watchdog; systemd-run -u device sh -c 'cat <>/run/watchdog >/run/fed'")
+    member.configure(watchdog={"mode": "required", "driver": "testing", "device": "/run/watchdog"})
+    member.run("systemctl reload patroni")
+    member.wait_for("grep timeout /run/fed")
+    daemons, server = [member.run(MAIN_PID)], member.run(POSTMASTER_PID)
+    for _ in range(2):
+        output = member.run(f"{REPLACE} /etc/patroni/patroni.yml; {IS_PRIMARY}")
+        daemons.append(member.wait_for(f"{DAEMONS} | wc -l | grep -qx 1; {MAIN_PID}"))
+        assert f"pid {daemons[-1]}" in output
+    assert (len(set(daemons)), member.run(POSTMASTER_PID)) == (3, server)
+    fed = member.run("cat /run/fed")
+    assert "V" not in fed, "The device was disarmed"
+    member.wait_for(f"[ $(wc -c </run/fed) -gt {len(fed) + 1} ]")
+    member.configure()
+    member.run(f"systemctl reload patroni; kill -KILL {daemons[-1]}")
+    member.wait_for(f"{MAIN_PID} | grep -vx -e 0 -e {daemons[-1]}; {IS_PRIMARY}")
+    assert "Traceback" not in member.journal()
+
+
 def test_no_process_outlives_the_unit(member: Machine) -> None:
     member.run("systemctl restart patroni")  # This daemon starts its own guardian.
     member.wait_for(f"{IS_PRIMARY}; {PROCESSES} | grep guardian.py; {PROCESSES} | grep disk_program.py")
@@ -156,6 +193,7 @@ def test_a_daemon_keeps_its_release_until_it_restarts(network: Machines, member:
     member.wait_for(IS_PRIMARY)
     assert member.run(POSTMASTER_PID) != server
     assert member.run(MAIN_PID) == daemon
+    assert second in member.run(f"{REPLACE} /etc/patroni/patroni.yml >/dev/null; readlink /proc/$({MAIN_PID})/exe")
     member.run("systemctl restart patroni")
     assert member.run(KEPT_RELEASES) == second
 

@@ -329,7 +329,7 @@ def major_upgrade_and_rollback(cluster: Cluster) -> None:
 @_operation(is_change=True)
 def package_upgrade(cluster: Cluster) -> None:
     """Install the package over itself, for which dpkg takes the steps of an upgrade."""
-    pause, restart, show, resume = blocks("maintenance.md", "Upgrade patroni_clone")
+    pause, restart, show, resume = blocks("reference/installation.md", "Restart the daemons in a pause")
     servers, daemons = _start_times(cluster), cluster.on_all(MAIN_PID)
     cluster.run(pause)
     # The machines' dpkg flushes nothing by itself.

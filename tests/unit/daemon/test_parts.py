@@ -10,6 +10,7 @@ import pytest
 from patroni_clone.config import Config
 from patroni_clone.daemon import main as module
 from patroni_clone.daemon.main import Daemon
+from patroni_clone.daemon.succession.predecessor import Launch
 from patroni_clone.demo.members import wait_until
 from patroni_clone.domain.cluster import Cluster, Leader, Member
 from patroni_clone.domain.dynamic import Dynamic
@@ -26,7 +27,7 @@ from tests.support.config_files import load, postgresql
 
 def begun(config: Config) -> Daemon:
     """A daemon that has not asked the DCS yet."""
-    daemon = Daemon(config, None, Notifier({}), {})  # type: ignore[arg-type]  # the log of this process stays
+    daemon = Daemon(config, None, Notifier({}), {}, Launch((), {}))  # type: ignore[arg-type]  # the log of this process stays
     daemon._claim = Claim(str(config.effective["postgresql"]["data_dir"]))
     return daemon
 
@@ -89,7 +90,7 @@ def test_the_systemd_timeout_is_extended_until_the_parts_are_created(
     """A member without data may wait for minutes to learn the version, or the outcome of an upgrade."""
     told, during = list[float](), list[bool]()
     notifier = SimpleNamespace(extend=told.append, status=lambda text: None)
-    daemon = Daemon(load(tmp_path), None, notifier, {})  # type: ignore[arg-type]
+    daemon = Daemon(load(tmp_path), None, notifier, {}, Launch((), {}))  # type: ignore[arg-type]
     daemon._dcs = SimpleNamespace(close=lambda: None)  # type: ignore[assignment]
 
     def wait(_: Cluster) -> None:

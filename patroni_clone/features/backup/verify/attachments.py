@@ -78,7 +78,10 @@ class Verifications:
         self._verifier = verifier = Verifier(self._context, on_damage)
         self.hooks = Hooks(prepare=lambda plan: False)
         self.loop = Feature(
-            start=self._start, after_cycle=lambda state, action: verifier.begin_if_due(), member_fields=self._fields
+            start=self._start,
+            after_cycle=lambda state, action: verifier.begin_if_due(),
+            member_fields=self._fields,
+            reason_to_keep_daemon=lambda: "a backup is being verified or inspected" if verifier.has_copy else "",
         )
         endpoints = (replace(ENDPOINTS[0], handler=self._post), replace(ENDPOINTS[1], handler=self._get))
         self.rest = RestFeature(endpoints=endpoints, metrics=metrics, overview=contribution)

@@ -42,6 +42,11 @@ class Verifier:
         self._open_copy: OpenCopy | None = None
         self.state = State()
 
+    @property
+    def has_copy(self) -> bool:
+        """True while a backup is being restored, is open, or is being removed."""
+        return self._thread is not None and self._thread.is_alive()
+
     def _note(self) -> Note:
         return Note(self._context.server.settings.data_dir, note_names.VERIFICATION)
 

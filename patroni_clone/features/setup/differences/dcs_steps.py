@@ -14,12 +14,9 @@ from ....cli.slot_losses import slot_losses
 from ....domain import failover_time
 from ....domain.advice import patronictl
 from ....domain.cluster import Cluster
-from ....domain.demotion import SWAP_ID_KEY, YIELDS_KEY
 from ....domain.dynamic import Dynamic
 from ....domain.parameter import Parameter
-from ....domain.restoring import RestorePhase
-from ....domain.upgrading import Phase
-from ....domain.values import is_true
+from ....rules.operations import running_operation
 from .. import printing
 from ..plan import SetupError
 from ..record import Record
@@ -42,19 +39,6 @@ class Edit(Struct, frozen=True):
 
     before: dict[str, Any]
     after: dict[str, Any]
-
-
-def running_operation(cluster: Cluster) -> str:
-    """Return the major upgrade, restore or swap that is in progress, or an empty string."""
-    upgrade, restore, demotion = cluster.upgrade, cluster.restore, cluster.status.demotion
-    if upgrade and (upgrade.pending or upgrade.phase == Phase.FOLLOW):
-        return "a major upgrade"
-    if restore and (restore.pending or restore.phase == RestorePhase.COMMITTED):
-        return "a restore"
-    section = Dynamic(cluster.config.data if cluster.config else {}).standby_cluster or {}
-    awaits_promotion = not is_true(section.get(YIELDS_KEY))
-    awaits_other_primary = demotion is not None and demotion.phase in ("stopping", "stopped")
-    return "a swap of the sites" if section.get(SWAP_ID_KEY) and (awaits_promotion or awaits_other_primary) else ""
 
 
 @contextmanager

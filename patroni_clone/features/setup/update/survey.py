@@ -14,9 +14,9 @@ from ....domain.cluster import Cluster
 from ....domain.timing import Timing
 from ....domain.values import format_size, format_version, lookup
 from ....reports.state.overview import Overview, State
+from ....rules.operations import running_operation
 from ....rules.replication import cascade
 from .. import probes
-from ..differences.dcs_steps import running_operation
 from ..host import voters
 from ..record import Record
 from .messages import ClusterState, Finding

@@ -15,9 +15,10 @@ from patroni_clone.domain.values import patched
 from patroni_clone.features.setup import configuration, printing
 from patroni_clone.features.setup.apply.messages import Report
 from patroni_clone.features.setup.differences.comparison import Difference
-from patroni_clone.features.setup.differences.dcs_steps import Reading, running_operation
+from patroni_clone.features.setup.differences.dcs_steps import Reading
 from patroni_clone.features.setup.installing import settings
 from patroni_clone.features.setup.installing.job import Job
+from patroni_clone.rules.operations import running_operation
 from testbed.clusters.setup_directory import (
     CREATE,
     DESCRIPTION,
