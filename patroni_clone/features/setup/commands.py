@@ -16,6 +16,7 @@ from ...domain.failover_time import CHOICES, FOR_NEW_CLUSTERS
 from .backup_options import describes_repository, describes_source, file_option
 lazy from ...cli.selection import parse_since
 lazy from . import readers, repository
+lazy from . import status as statuses
 lazy from .apply import command as applying
 lazy from .apply import recovery, steps
 lazy from .apply.ssh import Login
@@ -337,6 +338,17 @@ def import_cluster(directory: Path, ssh_user: str | None, ssh_config: str | None
 @click.option("--dry-run", is_flag=True, help="Run the checks and show the order, but change nothing.")
 def update(directory: Path, ssh_user: str | None, ssh_config: str | None, sudo: bool, **options: Any) -> None:
     updating.update(directory, Login(ssh_user, ssh_config, sudo), updating.Options(**options))
+
+
+@_setup.command(
+    "status",
+    help="Show the overall state of several clusters, one on each line.\n\nEach DIRECTORY needs only cluster.yml and "
+    "ca.pem (default: ./patroni-setup). The exit status is the worst that patronictl status would have for them.",
+)
+@click.argument("directories", nargs=-1, metavar="[DIRECTORY]...", type=Path, shell_complete=complete_directory)
+@option_report_format
+def status(directories: tuple[Path, ...], output: str) -> None:
+    sys.exit(statuses.run(directories or (Path("patroni-setup"),), output))
 
 
 @_setup.command("apply-step", hidden=True, help="Run one step of apply on this machine.")
