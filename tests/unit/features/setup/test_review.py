@@ -33,7 +33,7 @@ from testbed.clusters.setup_directory import (
     write_former_format,
 )
 from tests.support.answering_machines import AnsweringMachines, kinds
-from tests.unit.features.setup.test_target import Machines
+from tests.support.held_machines import Machines
 
 WORK_MEM = "dynamic.postgresql.parameters.work_mem"
 
