@@ -4,12 +4,15 @@ import os
 import shutil
 import signal
 import socket
+import tempfile
 import threading
+import time
 from contextlib import closing
 
 from ... import RELEASE
 from ...config import Config, ConfigError
 from ...dcs import DcsConfigError, DcsError, DcsRefused, create_dcs
+from ...domain.values import lookup
 from ...rest.listener import tls_context
 from ...rest.settings import RestConfigError, read_settings
 from ...system.prerequisites import Fatal
@@ -17,6 +20,8 @@ from ...watchdog import Watchdog
 from .link import Failed, Link, Loaded, Offer, Serving, Turn, present_settings, settings_of_start
 
 _NO_TURN = "The running daemon continues, so this one exits"
+_SLOW_FLUSH_SECONDS = 0.2  # The hand-over waits for up to ten flushes, most of them before the first renewal.
+_FLUSH_ATTEMPTS = 3
 
 
 class Successor:
@@ -91,6 +96,25 @@ def _check(config: Config, offer: Offer, programs: tuple[str, ...]) -> None:
     for program in map(server.program, programs):
         if shutil.which(program) is None:
             raise Fatal(missing_program(program))
+    raft_dir = os.path.expanduser(lookup(config.effective, "raft.data_dir") or "")
+    for directory in filter(os.path.isdir, (server.data_dir, raft_dir)):
+        _check_disk(directory)
+
+
+def _check_disk(directory: str) -> None:
+    """Raise Fatal if a disk is too slow for the hand-over, or OSError if it cannot be written.
+
+    The running daemon's probes cannot show that, because they may be a minute old."""
+    with tempfile.TemporaryFile(dir=directory, buffering=0) as file:
+        for _ in range(_FLUSH_ATTEMPTS):
+            began = time.monotonic()
+            file.write(b".")
+            os.fsync(file)
+            if (seconds := time.monotonic() - began) <= _SLOW_FLUSH_SECONDS:
+                return
+    raise Fatal(
+        f"The disk of {directory} takes {seconds:.1f} s for a flush, so the member's keys might expire meanwhile"
+    )
 
 
 def _compare(settings: dict[str, str], offer: Offer) -> None:

@@ -2,10 +2,12 @@
 
 import re
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
 from patroni_clone import ctl
+from tests.support import slow_flushes
 from tests.support.readme import sample_commands, sample_script
 from tests.support.systemd import INSTALL, KEPT_RELEASES, MAIN_PID, PACKAGE, POSTMASTER_PID, Machine, Machines
 
@@ -149,6 +151,22 @@ def test_a_daemon_stays_if_its_successor_cannot_start(member: Machine, fault: st
     result = member.attempt(f"cp /etc/patroni/patroni.yml /root/ctl.yml; {fault}; {REPLACE} /root/ctl.yml")
     assert (result.returncode, message in result.stdout) == (1, True), result.stdout
     assert member.wait_for(f"{DAEMONS} | wc -l | grep -qx 1; {IS_PRIMARY} >/dev/null; {MAIN_PID}") == daemon
+
+
+def test_a_daemon_stays_if_its_disk_is_slow(member: Machine) -> None:
+    """Each flush is too quick to count as a hang, but the flushes of a hand-over add up."""
+    drop_in = "/run/systemd/system/patroni.service.d/slow.conf"
+    command = "/usr/bin/python3 -I -S /run/slow_flushes.py /tmp/delay /usr/bin/patroni /etc/patroni/patroni.yml"
+    member.write("/run/slow_flushes.py", Path(slow_flushes.__file__).read_text())
+    member.write(drop_in, f"[Service]\nExecStart=\nExecStart={command}\n")
+    try:
+        member.run("systemctl daemon-reload; systemctl restart patroni")
+        daemon = member.wait_for(f"{IS_PRIMARY} >/dev/null; {MAIN_PID}")
+        result = member.attempt(f"echo 0.4 >/tmp/delay; {REPLACE} /etc/patroni/patroni.yml")
+        assert (result.returncode, "s for a flush" in result.stdout) == (1, True), result.stdout
+        assert member.run(f"{IS_PRIMARY} >/dev/null; {MAIN_PID}") == daemon
+    finally:
+        member.run(f"rm -f /tmp/delay {drop_in}; systemctl daemon-reload; systemctl restart patroni")
 
 
 def test_a_successor_inherits_the_server_the_watchdog_and_the_unit(member: Machine) -> None:
