@@ -108,6 +108,15 @@ class TestThreeMembersOnRaft:
         assert cluster.on_all(RUNS) == ["1"] * 3
         assert_one_outage(cluster, before)
 
+    @pytest.mark.parametrize("reboot", ["reboot; sleep 2", "shutdown -r +30"])
+    def test_a_reboot_by_the_update_command_is_awaited(self, cluster: RemoteCluster, reboot: str) -> None:
+        use_command(cluster, reboot)
+        before, boots = timeline(cluster), cluster.on_all(BOOT)
+        cluster.run(UPDATE)
+        assert set(boots).isdisjoint(cluster.on_all(BOOT))
+        assert cluster.on_all(RUNS) == ["1"] * 3
+        assert_one_outage(cluster, before)
+
     def test_a_failed_update_leaves_its_member_stopped_and_comes_first(self, cluster: RemoteCluster) -> None:
         use_command(cluster, "cat /root/repaired")
         first, second, last = order_of(cluster.run(f"{UPDATE} --dry-run"))

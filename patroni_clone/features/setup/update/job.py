@@ -22,10 +22,13 @@ _DIRECTORY = Path("/run/patroni-update")  # A reboot removes it.
 _JOB, _COMMAND, _REBOOTING = _DIRECTORY / "job", _DIRECTORY / "command", _DIRECTORY / "rebooting"
 _OUTPUT_LINES = 15
 _ASKS_FOR_REBOOT = (
-    "[ -e /run/reboot-required ] || { dnf needs-restarting --help >/dev/null 2>&1 && ! dnf needs-restarting -r; }"
+    "[ -e /run/reboot-required ]"
+    " || grep -qs ^MODE=reboot /run/systemd/shutdown/scheduled"  # It could come while the next machine is down.
+    " || { dnf needs-restarting --help >/dev/null 2>&1 && ! dnf needs-restarting -r; }"
 )
 _PROPERTIES = (
     "User=root",  # This sets HOME.
+    "KillMode=mixed",  # A shutdown signals only the job's shell, so the operator's command has time to end.
     "EnvironmentFile=-/etc/environment",
     "Environment=DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1",  # needrestart would restart this unit.
 )
@@ -52,9 +55,9 @@ def _script(record: Record, order: Begin) -> str:
     restarts = [f"systemctl restart {'--no-block ' if unit == daemon else ''}{unit}" for unit in _units(record)]
     lines = [
         "set -e",
+        "trap exit TERM",  # The shell first waits for the command, which may itself have begun the shutdown.
         *stop,
-        f"sh -e {_COMMAND}",
-        f"touch {success}",
+        f"(sh -e {_COMMAND} && touch {success})",
         f"if {'true' if order.reboot else _ASKS_FOR_REBOOT}; then",
         f"  touch {_REBOOTING}",
         f"  sleep {order.reboot_delay}",
@@ -113,7 +116,13 @@ def state(record: Record) -> MachineState:
     if not _success_file(record).exists():
         return MachineState(phase=Phase.FAILED, note=note, output=_output(record))
     failed = tuple(unit for unit in _units(record) if not _runs_or_starts(unit))
+    if _is_shutting_down():  # The operator's command may have begun a reboot.
+        return MachineState(phase=Phase.REBOOTING, note=note)
     return MachineState(phase=Phase.FAILED if failed else Phase.STARTING, note=note, failed_units=failed)
+
+
+def _is_shutting_down() -> bool:
+    return service.systemctl("show", "--value", "--property=SystemState") == "stopping"
 
 
 def _runs_or_starts(unit: str) -> bool:
