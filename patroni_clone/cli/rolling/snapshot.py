@@ -38,6 +38,8 @@ class Server(Struct, frozen=True):
     timeline: int = 0
     position: int = 0
     """The WAL position in bytes: written on a primary, replayed on a standby."""
+    replay_delayed: bool = False
+    replay_paused: bool = False
     pending: bool = False
     """A parameter change needs a restart."""
     changes: tuple[str, ...] = ()
@@ -166,6 +168,8 @@ def read_server(member: Member, document: Mapping[str, Any]) -> Server:
         streaming=status.streaming,
         timeline=status.timeline,
         position=status.position if status.writes_wal else status.replayed,
+        replay_delayed=status.replay_delayed,
+        replay_paused=status.replay_paused,
         pending=status.pending_restart,
         changes=tuple(changes),
         lowered=tuple(name for name in changes if name in MINIMUMS and _is_lowered(mapping_at(changes, name))),

@@ -3,6 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
+from patroni_clone.cli.rolling.snapshot import read_server
 from patroni_clone.domain.cluster import Cluster, Leader, Member
 from patroni_clone.features.setup import plan as plans
 from patroni_clone.features.setup.update import rules, survey
@@ -133,6 +134,28 @@ def test_a_standby_must_catch_up_unless_it_is_never_promoted():
     assert described(view(server("b", **behind), server("c", tags={"nofailover": True}, **behind))).unready == {
         "b": "is 32 MB behind"
     }
+
+
+@pytest.mark.parametrize(
+    ("tags", "changes", "expected"),
+    [
+        ({"nofailover": True, "nosync": True}, {}, {}),
+        ({"nofailover": True, "nosync": True}, {"timeline": 2}, {}),
+        ({"nofailover": True, "nosync": True}, {"state": "starting"}, {"b": "is in the state 'starting'"}),
+        ({"nofailover": True}, {}, {"b": "is not streaming"}),
+        ({"nosync": True}, {}, {"b": "is not streaming"}),
+    ],
+)
+def test_a_delayed_standby_need_not_stream_unless_commits_or_a_failover_need_it(tags, changes, expected):
+    assert described(view(server("b", tags=tags, replay_delayed=True, streaming=False, **changes))).unready == expected
+
+
+def test_a_delayed_standby_is_not_restarted_while_its_replay_is_paused():
+    def obstacle(**wal):
+        return described(view(read_server(Member("b", {}), {"state": "running", "xlog": wal}))).obstacle
+
+    assert obstacle(replay_delayed=True, paused=True).startswith("Replay is paused on the delayed standby b")
+    assert obstacle(replay_delayed=True) == obstacle(paused=True) == ""
 
 
 def test_the_tag_that_a_stopped_daemon_has_left_does_not_count():
