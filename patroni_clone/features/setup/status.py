@@ -20,7 +20,7 @@ from ...peers.httpclient import ApiClient, ApiUnreachable
 from ...reports.state.overview import Overview, State
 from ...system.threads import start_thread
 from .description import reading
-from .description.keys import REMOVED, Keys
+from .description.keys import FILE, REMOVED, Keys
 from .plan import SetupError
 lazy from .planning import contents
 
@@ -110,10 +110,14 @@ class _Inquiry:
 
 def _keys(directory: Path) -> Keys:
     """Raises SetupError. Only the directory of an earlier release needs more than the two files."""
-    keys = (reading.read(directory) or contents.require(directory).description).keys
+    description = reading.read(directory)
+    if description is None and (stored := contents.read(directory)):
+        description = stored.description
+    if description is None:
+        raise SetupError(f"{directory} is not a setup directory, because it has no {FILE}")
     if not (directory / _CA_FILE).exists():
         raise SetupError(f"{directory / _CA_FILE} is missing. Copy it from /etc/patroni on a member")
-    return keys
+    return description.keys
 
 
 def leader_in(overview: Overview) -> str | None:

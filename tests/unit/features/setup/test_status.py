@@ -50,5 +50,5 @@ def test_each_directory_without_an_answer_gets_its_reason(tmp_path: Path, monkey
         )
         rows = json.loads(run("status", "down", "no-ca", "bad", "missing", "-f", "json", code=3).output)
     assert {row["state"] for row in rows} == {"unknown"}
-    causes = "a (Connection refused).", "no-ca/ca.pem is missing", "bad/cluster.yml", "is not a setup directory"
+    causes = "a (Connection refused).", "no-ca/ca.pem is missing", "bad/cluster.yml", "it has no cluster.yml"
     assert [cause in row["reason"] for cause, row in zip(causes, rows, strict=True)] == [True] * 4, rows
