@@ -3,7 +3,7 @@
 from collections.abc import Collection
 
 from ...domain.advice import patronictl
-from .snapshot import Server, View
+from .snapshot import Server, View, names
 
 
 def permanent_obstacle(view: View) -> str:
@@ -13,6 +13,16 @@ def permanent_obstacle(view: View) -> str:
     if view.request is not None and view.request.scheduled_at is not None:
         return f"In this cluster, {view.handover}. Cancel it with: {patronictl('flush', operands=['switchover'])}"
     return kept_data_obstacle(view) if view.reserve else ""
+
+
+def restart_obstacle(view: View) -> str:
+    """Like `permanent_obstacle`, but also protect a paused delayed standby, whose restart would replay the mistake."""
+    if paused := [server for server in view.replicas if server.replay_delayed and server.replay_paused]:
+        return (
+            f"Replay is paused on the delayed standby {names(paused)}, and a restart would resume it. When you have "
+            "copied the rows that you need, run there: SELECT pg_wal_replay_resume()"
+        )
+    return permanent_obstacle(view)
 
 
 def kept_data_obstacle(view: View) -> str:

@@ -68,6 +68,13 @@ class Server(Struct, frozen=True):
         return self.outdated and detached and isinstance(libraries, list) and WAL_RECEIVER in libraries
 
     @property
+    def need_not_stream(self) -> bool:
+        """True for a running delayed standby on which neither commits nor a failover depend.
+
+        After a restart or a switchover, it streams again only when its delay has passed."""
+        return self.replay_delayed and self.state == "running" and self.tags.nofailover and self.tags.nosync
+
+    @property
     def only_lowers_limits(self) -> bool:
         """True if a restart has nothing to apply but the `lowered` limits."""
         return bool(self.lowered) and self.lowered == self.changes and not self.outdated

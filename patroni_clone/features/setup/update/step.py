@@ -61,7 +61,8 @@ def _carry_out(record: Record, order: Order) -> Answer:
             done = running.switch_over(record.layout, record.name, candidate)
             if done.returncode:
                 raise SetupError(f"The switchover to {candidate} has failed:\n{done.stdout}{done.stderr}".rstrip())
-            click.echo(done.stderr, nl=False)
+            for line in (line for line in done.stderr.splitlines() if line.startswith("Warning")):
+                click.echo(line)
         case Begin():
             if not record.is_witness and _leads(record):
                 raise SetupError("It has become the leader in the meantime")

@@ -7,7 +7,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ....cli.rolling import order
-from ....cli.rolling.snapshot import Server, View, names, snapshot_of
+from ....cli.rolling.snapshot import Server, View, snapshot_of
 from ....cli.session import Session
 from ....cli.status import without_dcs_warnings
 from ....domain.cluster import Cluster
@@ -49,7 +49,7 @@ def described(cluster: Cluster, view: View) -> ClusterState:
     suitable = {server.name for server in ready} - {*never_synchronous, *view.other_results}
     candidates = order.failover_candidates(view)
     return ClusterState(
-        obstacle=order.permanent_obstacle(view) or (operation and f"Wait until {operation} has ended") or _rescue(view),
+        obstacle=order.restart_obstacle(view) or (operation and f"Wait until {operation} has ended"),
         activity=view.handover,
         backup=f"a backup is running ({lookup(backup, 'percent') or 0}%)" if backup else "",
         leader=view.leader,
@@ -64,21 +64,10 @@ def described(cluster: Cluster, view: View) -> ClusterState:
     )
 
 
-def _rescue(view: View) -> str:
-    """Return an obstacle if the operator has paused a delayed standby, whose restart would replay the mistake."""
-    paused = [server for server in view.replicas if server.replay_delayed and server.replay_paused]
-    remedy = "When you have copied the rows that you need, run there: SELECT pg_wal_replay_resume()"
-    return (
-        f"Replay is paused on the delayed standby {names(paused)}, and a restart would resume it. {remedy}"
-        if paused
-        else ""
-    )
-
-
 def _problem(view: View, server: Server) -> str:
     """A standby that may not be promoted or does not stream may be behind on purpose."""
-    if server.replay_delayed and server.state == "running" and server.tags.nofailover and server.tags.nosync:
-        return ""  # After a restart or a switchover, it streams again only when its delay has passed.
+    if server.need_not_stream:
+        return ""
     must_catch_up = server.name != view.leader and not (server.tags.nofailover or server.tags.nostream)
     is_behind = must_catch_up and view.lag(server) > _MAX_LAG_BYTES
     return order.health_problem(view, server) or (f"is {format_size(view.lag(server))} behind" if is_behind else "")

@@ -6,7 +6,7 @@ import signal
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from datetime import datetime
 from typing import Any
@@ -96,7 +96,7 @@ def _run(dcs: ClusterConnection, options: Options, report: Report) -> None:
     for warning in plan.warnings(view, steps):
         report.print_line(warning)
     if options.dry_run:
-        if reasons := order.unready(view):
+        if reasons := _unready(view):
             raise NotDone(f"The restarts could not begin now: {'; '.join(reasons)}")
         return
     remaining = [s for s in view.servers if options.wanted.needs(s)]
@@ -116,6 +116,10 @@ def _run(dcs: ClusterConnection, options: Options, report: Report) -> None:
     if pending:
         report.print_line(f"A restart is still pending on {names(pending)}. Run {patronictl('upgrade', '--pending')}")
     report.print_line(summary(view, remaining))
+
+
+def _unready(view: View, busy: Collection[str] = ()) -> list[str]:
+    return order.unready(view, (*busy, *(server.name for server in view.replicas if server.need_not_stream)))
 
 
 def _still_pending(view: View, servers: Sequence[Server]) -> str:
@@ -154,9 +158,9 @@ def _wait_until_ready(dcs: ClusterConnection, options: Options) -> View:
     deadline, announced = Deadline(BEGIN_SECONDS), False
     for _ in polls(deadline.remaining(), POLL_SECONDS):
         view = take_snapshot(dcs)
-        if obstacle := order.permanent_obstacle(view):
+        if obstacle := order.restart_obstacle(view):
             raise NotDone(obstacle)
-        reasons = order.unready(view)
+        reasons = _unready(view)
         if not reasons or options.dry_run:
             return view
         if not announced and not deadline.passed:
@@ -283,7 +287,7 @@ class Rolling:
         """Return a clause that describes why a member's restart is not complete, or an empty string."""
         if server is None:
             return "has no member key in the DCS"
-        if problem := order.health_problem(view, server):
+        if not server.need_not_stream and (problem := order.health_problem(view, server)):
             return problem
         if restart.successor and server.name == view.leader:
             return "is still the leader"
@@ -291,7 +295,7 @@ class Rolling:
             return f"still runs {format_version(server.running)}, which was started at {server.started}"
         if server.outdated:
             return f"runs {format_version(server.running)}, but {format_version(server.installed)} is installed"
-        if server.name != view.leader and view.lag(server) > self._options.max_lag:
+        if server.name != view.leader and not server.need_not_stream and view.lag(server) > self._options.max_lag:
             return f"has {view.lag(server) >> 20} MB of WAL left to replay"
         return ""
 
@@ -336,7 +340,7 @@ class Rolling:
             left = [s for s in left if s.name == view.leader or not s.only_lowers_limits]
         if not left:  # Every remaining restart has begun.
             return bool(self._busy)
-        reasons = order.unready(view, self._busy)
+        reasons = _unready(view, self._busy)
         if reasons:
             self._wait_for(reasons)
             return True

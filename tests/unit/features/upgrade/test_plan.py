@@ -238,3 +238,14 @@ def test_standbys_that_would_give_other_results_are_no_successors_and_the_messag
     message = rolling.no_successor(found, last.server)
     assert "b, c could return other results" in message
     assert "--leader restart" not in message, "the primary could change its sort order unnoticed"
+
+
+@pytest.mark.parametrize(("tags", "is_done"), [({"nofailover": True, "nosync": True}, True), ({}, False)])
+def test_a_delayed_standby_only_has_to_run_after_its_restart(tags: dict[str, bool], is_done: bool) -> None:
+    before = server("b", tags=tags, replay_delayed=True)
+    after = replace(before, running=NEW, started=None, streaming=False, position=-(1 << 30))
+    run = rolling.Rolling(None, rolling.Options(), rolling.Report("pretty"), 0, threading.Event())
+    problem = run._problem(view(after), after, rolling._Restart(before, lambda: (200, "")))
+    assert (problem, rolling._unready(view(after))) == (
+        ("", []) if is_done else ("is not streaming", ["b is not streaming"])
+    )
