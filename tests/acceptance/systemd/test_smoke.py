@@ -141,7 +141,7 @@ def test_a_killed_daemon_is_restarted_and_adopts_its_server(member: Machine) -> 
 @pytest.mark.parametrize(
     ("fault", "message"),
     [
-        ("echo 'name: [' >>/etc/patroni/patroni.yml", "could not take over. /etc/patroni/patroni.yml"),
+        ("echo 'name: [' >>/etc/patroni/patroni.yml", "it is not valid YAML"),
         ("sed -i 's/:8008/:8009/' /etc/patroni/patroni.yml", "has changed restapi.listen"),
         ("sed -i 's|bin_dir: .*|bin_dir: /lost|' /etc/patroni/patroni.yml", "/lost"),
     ],
