@@ -17,7 +17,7 @@ from ...domain import pg_versions as pg
 from ...domain.timing import Deadline, milliseconds
 from ...system.addresses import Names, UnknownAddress
 from ...system.declared_waits import waiting
-from . import child_programs, libpq, login_errors
+from . import child_programs, login_errors
 from .login_errors import LoginError
 from .settings import PLAIN, UNTRACKED
 
@@ -244,7 +244,7 @@ class Connection:
             extensions.register_type(extensions.BYTESARRAY, self._session)
         login_errors.set_verbose(self._session, verbose=True)
         try:
-            _await_login(self._session, deadline)
+            _await(self._session, deadline)
         except (psycopg2.Error, UnicodeError) as error:
             message, self.login_error = login_errors.read(self._session, error)
             raise _LoginFailed(_one_line(message), login=self.login_error) from None
@@ -340,27 +340,14 @@ def _resolve_hosts(kwargs: Mapping[str, Any], deadline: Deadline) -> dict[str, s
 
 def _await(session: Any, deadline: Deadline | None) -> None:
     """Drive an asynchronous session until it is idle."""
-    while (state := session.poll()) != extensions.POLL_OK:
-        _await_socket(session, state, deadline)
-
-
-def _await_login(session: Any, deadline: Deadline | None) -> None:
-    """Drive a new session until it has logged in, and let other threads run meanwhile.
-
-    psycopg2 would hold the interpreter lock during the computations for TLS and SCRAM, which take milliseconds. It
-    therefore only begins the login and reads its result. libpq has the same two numbers for reading and writing."""
-    state = session.poll()
-    while (library := libpq.load()) and state in (extensions.POLL_READ, extensions.POLL_WRITE):
-        _await_socket(session, state, deadline)
-        state = library.PQconnectPoll(session.pgconn_ptr)
-    _await(session, deadline)
-
-
-def _await_socket(session: Any, state: int, deadline: Deadline | None) -> None:
-    poller = select.poll()
-    poller.register(session.fileno(), select.POLLIN if state == extensions.POLL_READ else select.POLLOUT)
-    if not poller.poll(None if deadline is None else milliseconds(deadline.remaining())):
-        raise Unreachable("the server did not respond in time")
+    while True:
+        state = session.poll()
+        if state == extensions.POLL_OK:
+            return
+        poller = select.poll()
+        poller.register(session.fileno(), select.POLLIN if state == extensions.POLL_READ else select.POLLOUT)
+        if not poller.poll(None if deadline is None else milliseconds(deadline.remaining())):
+            raise Unreachable("the server did not respond in time")
 
 
 def run_once(

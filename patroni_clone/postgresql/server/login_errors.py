@@ -1,16 +1,18 @@
 """Finds out why a login has failed, whatever the language and encoding of the server's messages.
 
 libpq has no function that returns the SQLSTATE of a failed connection, but its verbose message contains the code and
-the name of the server's routine.
+the name of the server's routine. psycopg2 offers `pgconn_ptr` for calling libpq directly.
 """
 
+import ctypes
 import re
+from functools import cache
 from typing import Any
 
 from msgspec import Struct
+from psycopg2 import _psycopg
 
 from ...domain.reporting.inspection import Cause
-from . import libpq
 
 _DEFAULT, _VERBOSE = 1, 2
 _CODE = re.compile(r"(?<=:  )([0-9A-Z]{5}): ")
@@ -42,9 +44,21 @@ class LoginError(Struct, frozen=True):
         return self.sqlstate.startswith("57P")
 
 
+@cache
+def _libpq() -> ctypes.PyDLL | None:
+    """Return the libpq that psycopg2 has loaded, or None if a static build hides its functions."""
+    try:
+        library = ctypes.PyDLL(_psycopg.__file__)
+        library.PQsetErrorVerbosity.argtypes = (ctypes.c_void_p, ctypes.c_int)
+        library.PQerrorMessage.argtypes, library.PQerrorMessage.restype = (ctypes.c_void_p,), ctypes.c_char_p
+    except OSError, AttributeError:
+        return None
+    return library
+
+
 def set_verbose(session: Any, *, verbose: bool) -> None:
     """Set the verbosity of a session's error messages. `read` needs verbose ones."""
-    if library := libpq.load():
+    if library := _libpq():
         library.PQsetErrorVerbosity(session.pgconn_ptr, _VERBOSE if verbose else _DEFAULT)
 
 
@@ -52,7 +66,7 @@ def read(session: Any, error: Exception) -> tuple[str, LoginError]:
     """Return the message of a failed login in its usual form, and its cause.
 
     With sslmode=prefer, libpq reports a second attempt without TLS, which pg_hba.conf often rejects."""
-    library = libpq.load()
+    library = _libpq()
     message = (library.PQerrorMessage(session.pgconn_ptr).decode(errors="replace") if library else "") or str(error)
     codes, routines = _CODE.findall(message), set(_LOCATION.findall(message))
     external = session.info.used_password and "auth_failed" in routines  # LDAP and PAM have no code of their own.
