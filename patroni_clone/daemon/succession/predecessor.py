@@ -80,7 +80,7 @@ class _Request:
 
     def __init__(self, link: Link, successor: Loaded) -> None:
         self.link, self.successor = link, successor
-        self.patience = Deadline(_OBSTACLE_SECONDS)
+        self.deadline = Deadline(_OBSTACLE_SECONDS)
         self.answer = Future[Answer]()
 
 
@@ -147,7 +147,7 @@ class Predecessor:
             self._notifier.pass_on(request.successor.pid)
             if not parts.loop.stopping:  # Otherwise systemd has begun to stop the unit, and has ignored the new pid.
                 self._hand_over(request, parts)
-        elif request.patience.passed:
+        elif request.deadline.passed:
             self._request = None
             request.answer.set_result(Answer(412, obstacle))
 

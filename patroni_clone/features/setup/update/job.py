@@ -1,4 +1,4 @@
-"""Updates this machine in a transient systemd unit, which outlives the operator's connection and this program's files.
+"""Updates this machine in a transient systemd unit, which outlives the operator's connection and a replaced package.
 
 The configuration directory keeps the `Note`, and an empty file once the operator's command has succeeded. That command
 is run from a file, which keeps it out of the process list.

@@ -29,7 +29,7 @@ def test_a_member_that_keeps_the_old_data_is_named_with_what_ends_that() -> None
     [found] = combine_findings(kept, [], replace(REQUEST, major=190000)).findings
     assert "patronictl upgrade --finish or patronictl upgrade --back" in found.text
     beside = replace(kept, upgrade=replace(key, reserve="", holders=("a", "b")))
-    assert order.permanent_obstacle(beside) == "", "nobody is down: minor versions can go on"
+    assert order.permanent_obstacle(beside) == "", "No member is down, so a minor upgrade may proceed"
     assert "a, b still have" in combine_findings(beside, [], REQUEST).findings[0].text
 
 
