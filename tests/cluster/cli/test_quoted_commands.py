@@ -18,6 +18,7 @@ from tests.support.overview import until_state
 ELSEWHERE = {
     "list -W": "runs until Ctrl-C: tests/cli/test_terminal.py",
     "setup": "takes several machines: test_setup.py, tests/acceptance/systemd/test_setup.py",
+    "restart batman --daemon": "needs a systemd unit: tests/acceptance/systemd/test_replacement.py",
     "doctor --migration": "needs a cluster of Patroni: test_migration_check.py",
     "demote-cluster": "takes a second cluster: test_standby_cluster.py",
     "promote-cluster": "the same",

@@ -140,7 +140,7 @@ def test_quoted_commands_have_these_options(command: str) -> None:
         name, *arguments = arguments
         found = found.get_command(click.Context(found), name)
     try:
-        found.make_context(name, arguments)
+        found.make_context(name, list(arguments))  # Click empties the list that it parses.
     except click.MissingParameter:
         assert not arguments, command  # else it is just the command that is spoken of
 
