@@ -105,9 +105,10 @@ SHARED_ROWS = {
     r"postgresql\.authentication\.superuser\.(ssl(?!password)\w+|gssencmode|channel_binding)": _LIBPQ,
     r"postgresql\.callbacks\.\w+": "Command that runs on the event in the key's name.",
     rf"postgresql\.parameters{_ROLE}": f"PostgreSQL parameters that apply only {_WHILE}",
-    rf"postgresql\.pg_(hba|ident){_ROLE}": f"Lines that replace `postgresql.pg_hba` or `pg_ident` {_WHILE}",
+    rf"postgresql\.pg_(hba|ident|hosts){_ROLE}": f"Lines that replace `pg_hba`, `pg_ident` or `pg_hosts` {_WHILE}",
+    r"standby_cluster\.(yields|yields_to|swap_id|usual_upstream)": "Set by `patronictl swap-cluster` to record a swap.",
 }
-"""Patterns for the keys that differ only in their names, and the meaning in their common row."""
+"""Patterns for the keys that need no descriptions of their own, and the meaning in their common row."""
 
 
 class Entry(Struct, frozen=True):
@@ -194,7 +195,7 @@ def key_rows(entries: list[Entry]) -> Iterator[tuple[str, ...]]:
         marks = [entry.reload] * (entry.reload != "reload") + ["secret"] * entry.secret
         names = ", ".join(code(each.path) for each in same) + (f" (*{', '.join(marks)}*)" if marks else "")
         default, meaning = ("", SHARED_ROWS[row]) if row in SHARED_ROWS else (code(entry.default), meaning_of(entry))
-        yield names, cell(type_name(entry)), default, meaning
+        yield names, cell(" or ".join(dict.fromkeys(map(type_name, same)))), default, meaning
 
 
 def row_of(entry: Entry) -> str:
@@ -245,6 +246,13 @@ INTERNAL = (
     "POST /citus, /mpp",
 )
 """The requests that only the daemons and `patronictl` send."""
+RARE = (
+    *("GET /access", "GET /explain", "GET /parameters", "GET /remarks", "POST /replace", "POST /poolers"),
+    *("POST /backup", "GET /backup", "GET /backups"),
+    *("POST /upgrade", "GET /upgrade", "POST /restore", "GET /restore", "POST /verification", "GET /verification"),
+    *("GET /failsafe", "POST /wakeup", "POST /sigterm", "GET /ui", "GET /openapi.json"),
+)
+"""The requests that a user's program rarely sends. Their details are left to the OpenAPI description."""
 
 
 def rest() -> Iterator[str]:
@@ -259,11 +267,16 @@ def rest() -> Iterator[str]:
     yield from health_checks(list(filter(is_health_check, groups)))
     others = list(filterfalse(is_health_check, groups))
     for same in others:
-        if request_of(same) not in INTERNAL:
+        if request_of(same) not in (*RARE, *INTERNAL):
             yield from described(same)
+    yield from ("## Further requests", "", "`GET /openapi.json` has the fields and statuses of these requests.", "")
+    yield from purposes(same for same in others if request_of(same) in RARE)
     yield from ("## Internal requests", "", "Only the daemons and `patronictl` send these requests.", "")
-    rows = ((code(request_of(same)), cell(purpose_of(same[0]))) for same in others if request_of(same) in INTERNAL)
-    yield from table(("request", "purpose"), *rows)
+    yield from purposes(same for same in others if request_of(same) in INTERNAL)
+
+
+def purposes(groups: Iterable[list[Endpoint]]) -> Iterator[str]:
+    return table(("request", "purpose"), *((code(request_of(same)), cell(purpose_of(same[0]))) for same in groups))
 
 
 def request_of(same: list[Endpoint]) -> str:
