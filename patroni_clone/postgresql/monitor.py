@@ -212,7 +212,8 @@ class Monitor:
         if not self._acting and not self.runtime.restapi.backend_pid:
             try_start_thread("rest session", self._open_rest_session)  # Otherwise the first request opens it.
         if not self.runtime.bootstrapping:
-            self._machine.refresh(self._pid(), self.configuration.applied, standby=row.in_recovery and not self._acting)
+            idle = not self._acting
+            self._machine.refresh(self._pid(), self.configuration.applied, standby=row.in_recovery and idle, idle=idle)
         if self._machine.collation_mismatch:
             observed = replace(observed, collation_mismatch=True)
         if observed.replay_paused:

@@ -44,18 +44,19 @@ class MachineWatch:
         self._is_missing: dict[str, bool] = {}  # by the requirement's label
         self._warnings: set[str] = set()
 
-    def refresh(self, pid: int, applied: int, *, standby: bool) -> None:
+    def refresh(self, pid: int, applied: int, *, standby: bool, idle: bool) -> None:
         """Examine the server if that is due. `applied` changes whenever the configuration has been applied.
 
         After a start or a reload, the caller waits for the result, because the server must not get readers or be
-        promoted without it. A standby repeats the check in the background, because the primary changes the catalogs."""
+        promoted without it. While the daemon is `idle`, it repeats the check in the background, because the catalogs
+        and the machine may change."""
         runtime = self._runtime
         if self._basis != (pid, applied):
             if self._basis is None or self._basis[0] != pid:
                 self._warnings = set()
             self._basis, self._of_server, self._is_missing = (pid, applied), None, {}
             self._examine(runtime.heartbeat, standby)
-        elif self._survey is not runtime.survey or (time.monotonic() >= self._due and (standby or not self._of_server)):
+        elif self._survey is not runtime.survey or (time.monotonic() >= self._due and (idle or not self._of_server)):
             self._survey, self._due = runtime.survey, time.monotonic() + runtime.settings.limits.collation_interval
             try_start_thread("rest session", self._examine, runtime.restapi, standby)
 
@@ -77,6 +78,8 @@ class MachineWatch:
         ask = partial(session.query, timeout=self._runtime.query_seconds, prefix=_DO_NOT_WAIT)
         of_server = self._of_server or self._read_server(ask, major)
         required = needs.of_cluster(ask)
+        if self._of_server and not standby:
+            self._note_lost_settings(required)
         missing = self._find_missing(ask, [each for each in required if each.kind is not Kind.LIBRARY])
         changed = installed.changed_collations(ask, major)
         if basis != self._basis:  # The server was restarted or reloaded meanwhile.
@@ -111,6 +114,16 @@ class MachineWatch:
         unmet = {each.label for each in installed.missing(ask, new)}
         is_missing.update({each.label: each.label in unmet for each in new})
         return [each for each in required if is_missing[each.label]]
+
+    def _note_lost_settings(self, required: Sequence[Requirement]) -> None:
+        """Ask again about the settings that were met, so that the primary's own loss is not held against a standby.
+
+        That needs a new session, because a session keeps the time zones and locales that it has loaded."""
+        is_missing, runtime = self._is_missing, self._runtime
+        if met := [each for each in required if each.kind is Kind.SETTING and not is_missing.get(each.label)]:
+            with closing(Connection(runtime.conn_kwargs, APPLICATION, any_encoding=True)) as session:
+                lost = installed.missing(partial(session.query, timeout=runtime.query_seconds), met)
+            is_missing.update({each.label: True for each in lost})
 
     def _warn(self, text: str) -> None:
         if text and text not in self._warnings:

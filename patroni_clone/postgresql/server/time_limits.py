@@ -85,7 +85,7 @@ class TimeLimits:
     failing_probe_interval: float = 5.0
     """Between two probes while a result is in doubt."""
     collation_interval: float = 60.0
-    """Between two checks of a standby's machine. New databases, and settings of roles, can change the result."""
+    """Between two checks of a member's machine. New databases, and settings of roles, can change the result."""
     installed_version_age: float = 1.0
     """The maximum age of the installed version that the REST API reports."""
 

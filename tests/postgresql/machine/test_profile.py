@@ -89,6 +89,17 @@ def test_a_standby_without_the_locale_of_a_setting_gives_other_results(
         assert compare(profile(clone), profile(clone)).other_results == ()
 
 
+def test_a_running_primary_notices_that_it_has_lost_the_locale_of_a_role(server: Member, locale: Path) -> None:
+    """Otherwise a restarted standby with the same loss would get no readers, and would not be promoted."""
+    server.query(f"CREATE ROLE app; ALTER ROLE app SET lc_monetary = '{LOCALE}'")
+    server.set_limits(collation_interval=0.1)
+    server.server.runtime.restapi.query(f"SELECT set_config('lc_monetary', '{LOCALE}', true)", timeout=30)
+    server.server.configuration.apply()
+    assert profile(server).ignored == ()
+    shutil.rmtree(locale)
+    wait_until(lambda: profile(server).ignored == (f"lc_monetary {LOCALE}",), 10)
+
+
 def test_a_server_that_has_lost_its_locale_starts_only_as_a_standby(server: Member, locale: Path) -> None:
     server.reload(dynamic(lc_monetary=LOCALE))
     before = profile(server)
