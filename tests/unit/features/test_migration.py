@@ -168,6 +168,7 @@ def test_the_remedy_for_a_file_that_describes_no_member_names_the_variables() ->
         ("left WAL unarchived", facts({"postgresql": {"parameters": {"archive_mode": "on"}}}), facts()),
         ("`restore_command` keeps", facts({"postgresql": {"recovery_conf": {"restore_command": "x"}}}), facts()),
         ("`consul.checks`", facts(dcs="consul", config={"consul": {"checks": ["a"]}}), facts(dcs="consul")),
+        ("the Consul server on the primary", facts(dcs="consul"), facts()),
         ("ZooKeeper's certificate", facts(dcs="zookeeper", config={"zookeeper": {"use_ssl": True}}), facts()),
         ("the DCS is raft", facts(dcs="raft"), facts()),
         ("connects to a raft voter", facts(dcs="raft"), facts(dcs="raft", config={"raft": {"password_file": "a"}})),

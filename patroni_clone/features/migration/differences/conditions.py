@@ -153,6 +153,10 @@ def on_etcd(facts: Facts) -> str:
     return _because(facts.dcs.startswith("etcd"), "the DCS is etcd")
 
 
+def on_consul(facts: Facts) -> str:
+    return _because(facts.dcs == "consul", "the DCS is Consul")
+
+
 def on_kubernetes(facts: Facts) -> str:
     return _because(facts.dcs == "kubernetes", "the DCS is kubernetes")
 

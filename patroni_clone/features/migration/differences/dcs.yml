@@ -58,6 +58,13 @@
   when_set: [zookeeper.set_acls]
   only_patroni: 5
 
+- situation: If the Consul server on the primary's machine fails
+  patroni: The leader lock is freed as soon as Consul removes that server's node, which can take less than `ttl` seconds.
+  ours: The lock [lasts until it expires](dcs.md#consul), so a failover after the loss of that machine can begin later.
+  reason: The primary may still accept writes until then.
+  summary: The leader lock outlasts the Consul node of the primary's machine, so a failover can begin later.
+  when: on_consul
+
 - situation: If `consul.checks` is set
   patroni: A failed health check ends the Consul session that holds the leader lock.
   ours: The setting is ignored.
