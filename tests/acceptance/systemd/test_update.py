@@ -24,6 +24,7 @@ BOOT = "cat /proc/sys/kernel/random/boot_id"
 MOUNT_AT_BOOT = "echo /share/backup /backup none bind >>/etc/fstab"
 COUNT = "echo >>/root/updates"
 RUNS = "cat /root/updates 2>/dev/null | wc -l"
+RESTART_SYSTEMD = "timeout 3 sh -c 'while :; do systemctl daemon-reexec; done' || true"
 GATE = "touch /run/updating; while [ -e /share/hold ]; do sleep 0.2; done"
 
 
@@ -118,13 +119,14 @@ class TestThreeMembersOnRaft:
         assert_one_outage(cluster, before)
 
     def test_a_failed_update_leaves_its_member_stopped_and_comes_first(self, cluster: RemoteCluster) -> None:
-        use_command(cluster, "cat /root/repaired")
+        use_command(cluster, f"[ -e /root/repaired ] || {RESTART_SYSTEMD}\ncat /root/repaired")
         first, second, last = order_of(cluster.run(f"{UPDATE} --dry-run"))
         before, boots = timeline(cluster), cluster.on_all(BOOT)
         on_all([cluster.members[first], cluster.members[last]], "touch /root/repaired")
         output = cluster.run(UPDATE, 1)
         assert f"The update of {second} has failed" in output
         assert "cat: /root/repaired: No such file or directory" in output
+        assert "rebooting" not in output
         assert cluster.members[second].attempt("systemctl is-active patroni").stdout == "inactive\n"
         assert cluster.members[last].run(RUNS) == "0"
         assert order_of(cluster.run(f"{UPDATE} --dry-run")) == [second, first, last]

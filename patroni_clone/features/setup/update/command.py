@@ -275,11 +275,12 @@ class _Run:
         member, progress = self._members[name], Progress(_say)
         deadline, quiet, was_rebooting = Deadline(self._options.timeout), Deadline(EVERY_SECONDS), False
         while True:
+            may_be_rebooting = True
             try:
                 state, problem = self._sessions.ask(member, Look()).machine, f"{name} has not rebooted"
                 self._states[name] = state
-            except NoAnswer as error:
-                state, problem = None, error.message
+            except NoAnswer as error:  # A machine also answers with an error while an update restarts its systemd.
+                state, problem, may_be_rebooting = None, error.message, error.may_pass
             if state and state.phase is Phase.RUNNING:
                 deadline = Deadline(self._options.timeout)
                 if state.output and quiet.passed:
@@ -289,7 +290,7 @@ class _Run:
             elif state and machine.is_here(member):
                 printing.say(f"{name} is this machine, and reboots in a few seconds. {self.repetition}")
                 raise click.exceptions.Exit(_MUST_REPEAT)
-            elif not was_rebooting:
+            elif may_be_rebooting and not was_rebooting:
                 was_rebooting = True
                 _say(f"{name}: {'rebooting' if state else 'it does not answer, and may be rebooting'}")
             if deadline.passed:
