@@ -184,13 +184,13 @@ class Http:
                     self._names.postpone(address)
                     if not isinstance(error, _UNSENT):  # The request may have been carried out.
                         raise
-                    failure = EndpointError(_reason(error), sent=False)
+                    failure = EndpointError(_reason(error), sent=False, names_remedy=_is_untrusted(error))
                 else:
                     if response.status >= 500:
                         self._names.postpone(address)
                     return response
         except _NETWORK_ERRORS as error:
-            raise EndpointError(_reason(error)) from None
+            raise EndpointError(_reason(error), names_remedy=_is_untrusted(error)) from None
         raise failure
 
     def _pool(self, endpoint: Endpoint, address: str) -> urllib3.HTTPConnectionPool:
@@ -278,6 +278,10 @@ def _number(value: object) -> int:
         return 0
 
 
+def _is_untrusted(error: Exception) -> bool:
+    return isinstance(error, ssl.SSLCertVerificationError) or "CERTIFICATE_VERIFY_FAILED" in str(error)
+
+
 def _reason(error: Exception) -> str:
     if isinstance(error, urllib3.exceptions.NewConnectionError):
         return format_error(error.__cause__) if error.__cause__ else "the connection failed"
@@ -285,7 +289,7 @@ def _reason(error: Exception) -> str:
         return "no answer in time"
     if certificate_advice(error):
         return str(error)
-    if isinstance(error, ssl.SSLCertVerificationError) or "CERTIFICATE_VERIFY_FAILED" in str(error):
+    if _is_untrusted(error):
         return "the server's certificate is not signed by a trusted CA; check cacert"
     if isinstance(error, (urllib3.exceptions.ProtocolError, http.client.HTTPException)):
         return "the connection was closed without an answer"

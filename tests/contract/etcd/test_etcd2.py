@@ -413,9 +413,9 @@ def test_tls_with_client_certificates(
 
             def distrusted(wrong: dict[str, Any] = wrong, why: str = why) -> bool:
                 """On a busy machine a handshake may come too late."""
-                with pytest.raises(DcsError, match="seconds: https://"):
+                with pytest.raises(DcsError, match="seconds: https://") as raised:
                     link({**section, "cert": str(both), **wrong}, ctl=True, timing=SHORT)
-                return why in caplog.text
+                return why in caplog.text and raised.value.names_remedy  # Otherwise a later timeout replaces it.
 
             wait_until(distrusted)
             caplog.clear()
