@@ -426,12 +426,14 @@ need_released() {
     done < <(releases)
 }
 
-need_released_package() { # need_released_package VERSION PYTHON_VERSION builds a release's Debian package with its own scripts.
+# need_released_package VERSION PYTHON_VERSION keeps a release's source, and builds its Debian package with its own scripts.
+need_released_package() {
     local directory=$cache/released-$1 commit source code=0
+    commit=$(releases | sed -n "s/^$1  *//p")
+    git -C "$checkout" archive --output "$directory/source.$$" "$commit" && mv "$directory/source."{$$,tar} || return
     ! compgen -G "$directory/*.deb" >/dev/null || return 0
     source=$(mktemp -d)
-    commit=$(releases | sed -n "s/^$1  *//p")
-    git -C "$checkout" archive "$commit" | tar -C "$source" -xf - && DIST=$directory "$source/scripts/deb" "$2" >&2 || code=$?
+    tar -C "$source" -xf "$directory/source.tar" && DIST=$directory "$source/scripts/deb" "$2" >&2 || code=$?
     rm -rf "$source"
     return $code
 }

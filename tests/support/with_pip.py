@@ -12,5 +12,8 @@ PIP_CONFIG = "[global]\nno-index = true\nfind-links = /share/wheels\n[install]\n
 
 def download_wheels(share: Path, *arguments: str) -> None:
     """Download wheels into the directory that `PIP_CONFIG` names. They suit Python 3.15 unless an option differs."""
-    download = [sys.executable, "-m", "pip", "download", "--quiet", "--no-cache-dir", "--only-binary=:all:"]
-    subprocess.run([*download, "--dest", share / "wheels", *arguments], check=True)
+    pip, wheels = [sys.executable, "-m", "pip", "--quiet", "--no-cache-dir"], share / "wheels"
+    if without_wheel := [each for each in arguments if each.startswith("pysyncobj")]:
+        subprocess.run([*pip, "wheel", "--wheel-dir", wheels, *without_wheel], check=True)
+    places = ["--find-links", wheels, "--dest", wheels]
+    subprocess.run([*pip, "download", "--only-binary=:all:", *places, *arguments], check=True)

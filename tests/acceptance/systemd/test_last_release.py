@@ -6,10 +6,6 @@ A cluster of an older release than the last one goes through the last one, and k
 import re
 import shutil
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
-from itertools import pairwise
-from pathlib import Path
 
 import pytest
 import yaml
@@ -19,15 +15,21 @@ from patroni_clone.demo.members import wait_until
 from testbed.clusters.released import RELEASES, released_tree
 from tests.support.life.application import CLIENT, DEBIAN_CLUSTER, TIMEOUTS, VIRTUAL_IP
 from tests.support.life.assertions import assert_fails_over, assert_healthy, assert_intact
-from tests.support.life.cluster import OPTIONS, SCHEMA, Cluster, blocks, build_template
+from tests.support.life.cluster import OPTIONS, SCHEMA, Cluster, blocks
 from tests.support.life.operations import OPERATIONS
+from tests.support.life.upgrades import (
+    LOGIN,
+    make_primary,
+    released_template,
+    undisturbed_application,
+    undisturbed_pooled_clients,
+)
 from tests.support.systemd import INSTALL_POSTGRESQL, KEPT_RELEASES, MAIN_PID, PACKAGE, Machine, Machines, on_all
 
 pytestmark = pytest.mark.needs("released-packages", "newer-servers")
 
 _KEPT = "find /var/lib/postgresql/batman -path '*.kept-*' -type f | sort | xargs -r cksum | cut -d/ -f1,7-"
 """A major upgrade moves the kept directories, so the paths omit the version's directory."""
-_LOGIN = "dbname=shop user=shop password=robin sslmode=verify-full sslrootcert=/share/ca.pem"
 _SERVERS = "pgrep --oldest -x postgres; pgrep -x etcd; pgrep pgbouncer"
 _SYNC_STATES = "SELECT sync_state FROM pg_stat_replication WHERE usename = 'replicator'"
 _POOL_MODE = (
@@ -35,8 +37,6 @@ _POOL_MODE = (
     "| grep ^pool_mode | cut -d'|' -f2"
 )
 _CHANGELOG = "../CHANGELOG.md"
-_LONGEST_PAUSE = 5.0
-"""The seconds that may pass between two commits on a busy host. A failover would take longer."""
 
 
 class ClusterWithoutPooler(Cluster):
@@ -106,59 +106,11 @@ def keep_a_directory(cluster: Cluster, name: str) -> str:
     return machine.run(_KEPT)
 
 
-@contextmanager
-def released_template(release: str) -> Iterator[Machine]:
-    [package] = released_tree(release).glob("*.deb")
-    with Machines() as machines:
-        shutil.copy(package, machines.share / Path(PACKAGE).name)
-        yield build_template(machines)
-
-
-@contextmanager
-def undisturbed_application(cluster: Cluster) -> Iterator[None]:
-    """Assert that the application gets no error during the block, and never waits for long."""
-    application = cluster.application
-    application.await_commits()
-    errors, first = application.machine.journal("-u writer"), len(application.ledger.acknowledged()) - 1
-    yield
-    application.await_commits()
-    assert application.machine.journal("-u writer") == errors, "The application has lost its connection"
-    rows = application.ledger.acknowledged()[first:]
-    pause = max(later.sent - row.sent for row, later in pairwise(rows))
-    cluster.note(f"The longest pause between {len(rows)} commits was {pause:.2f} s.")
-    assert pause < _LONGEST_PAUSE
-
-
-@contextmanager
-def undisturbed_pooled_clients(cluster: Cluster) -> Iterator[None]:
-    """Write through each member's pooler during the block. pgbench exits at its first error."""
-    client, primary = cluster.application.machine, cluster.members[cluster.primary()]
-
-    def await_rows() -> None:
-        query = f"SELECT count(DISTINCT member) FROM pooled WHERE at > to_timestamp({time.time()})"
-        primary.wait_for(f"[ $({cluster.psql()} -c '{query}') = {len(cluster.members)} ]", 60)
-
-    cluster.sql(primary, "SET ROLE shop; CREATE TABLE pooled (member text, at timestamptz DEFAULT now())")
-    for name, machine in cluster.members.items():
-        client.write(f"/{name}.sql", f"INSERT INTO pooled VALUES ('{name}');\n\\sleep 200 ms\n")
-        server = f"host={machine.address} port=6432 {_LOGIN}"
-        client.run(f"systemd-run -u pooled-{name} pgbench -n -T 3600 -f /{name}.sql '{server}'")
-    await_rows()
-    yield
-    assert "error" not in client.journal("-u 'pooled-*'")
-    await_rows()
-    client.run("systemctl stop 'pooled-*'")
-    pauses = "SELECT extract(epoch FROM at - lag(at) OVER (PARTITION BY member ORDER BY at)) FROM pooled"
-    pause = max(map(float, cluster.sql(primary, pauses).split()))
-    cluster.note(f"The longest pause of a pooled client was {pause:.2f} s.")
-    assert pause < _LONGEST_PAUSE
-
-
 def poolers_that_accept_md5(cluster: Cluster) -> list[str]:
     """Return the members whose pooler lets a role that has just expired log in with the password `md5`."""
     primary, accepting = cluster.members[cluster.primary()], []
     for name, machine in cluster.members.items():
-        login = f"psql -XAt -c 'SELECT 1' 'host={machine.address} port=6432 {_LOGIN} user=retired password=%s'"
+        login = f"psql -XAt -c 'SELECT 1' 'host={machine.address} port=6432 {LOGIN} user=retired password=%s'"
         primary.wait_for(login % "robin")  # The pooler keeps this server connection.
         cluster.sql(primary, "ALTER ROLE retired VALID UNTIL '2001-01-01'")
         result = primary.attempt(login % "md5")
@@ -210,13 +162,6 @@ def upgrade_standby(cluster: Cluster, name: str, left: int) -> None:
     assert len(re.findall(rf"db\d: .*{re.escape(RELEASE)}", versions)) == len(cluster.members) - left
 
 
-def make_primary(cluster: Cluster, name: str) -> None:
-    assert_healthy(cluster)
-    if cluster.primary() != name:
-        cluster.run(f"patronictl switchover --candidate {name} --force")
-        assert_healthy(cluster)
-
-
 def survive_crash(cluster: Cluster) -> None:
     """Kill the primary's PostgreSQL server. No acknowledged row may be lost."""
     application, primary = cluster.application, cluster.members[cluster.primary()]
@@ -241,7 +186,7 @@ def fail_over_with_rewind(cluster: Cluster) -> None:
 
 def apply_without_disturbance(cluster: Cluster, member: Machine) -> None:
     """Apply the directory of 1.6.0. A client on a member is admitted until the operator enforces the rules."""
-    server = f"host={VIRTUAL_IP} {_LOGIN} user=batch"
+    server = f"host={VIRTUAL_IP} {LOGIN} user=batch"
     servers, primary = cluster.on_all(_SERVERS), cluster.members[cluster.primary()]
     cluster.sql(primary, "CREATE ROLE batch LOGIN PASSWORD 'robin' IN ROLE shop")
     with undisturbed_application(cluster), undisturbed_pooled_clients(cluster):
@@ -269,7 +214,7 @@ def install_haproxy(cluster: Cluster) -> None:
 
 
 def write_through_haproxy(cluster: Cluster) -> None:
-    cluster.application.machine.wait_for(f"psql -c 'DELETE FROM pooled' 'host=localhost port=5002 {_LOGIN}'")
+    cluster.application.machine.wait_for(f"psql -c 'DELETE FROM pooled' 'host=localhost port=5002 {LOGIN}'")
 
 
 def return_to_debian(cluster: Cluster) -> None:

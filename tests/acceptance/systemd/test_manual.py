@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from patroni_clone import RELEASE, __version__
+from patroni_clone import __version__
 from patroni_clone.demo.members import wait_until
 from tests.support.book import shell_blocks, shell_commands
 from tests.support.readme import sample_commands, sample_script
-from tests.support.systemd import POSTMASTER_PID, Machine, Machines, on_all, python_version
+from tests.support.systemd import POSTMASTER_PID, Machine, Machines, on_all
 from tests.support.with_pip import LINK_PYTHON, PIP_CONFIG, download_wheels
 
 # Installing packages takes minutes on a busy host.
@@ -51,36 +51,6 @@ ELSEWHERE = {
 """Beginnings of command lines that the machines do not run, and why."""
 SYSTEMCTL_ORDER = ("reload", "stop", "enable", "start", "disable", "restart")
 """These commands run last, because they may stop the server. A reload needs a running unit."""
-LIBRARIES_OF_2_0 = [
-    "psycopg2-binary",
-    "PyYAML",
-    "click",
-    "prettytable",
-    "urllib3",
-    "python-dateutil",
-    "psutil",
-    "msgspec",
-    "hpack",
-]
-PROJECT_OF_2_0 = f"""
-[project]
-name = "patroni-clone"
-version = "2.0.0"
-dependencies = {LIBRARIES_OF_2_0}
-scripts = {{ patroni = "patroni_clone.__main__:main", patronictl = "patroni_clone.ctl:main" }}
-[tool.setuptools.package-data]
-"patroni_clone.rest" = ["ui/*"]
-"""
-INSTALL_2_0 = """
-cp -r /var/cache/patroni-clone/released-2.0.0/patroni_clone /root/old/
-patronictl pause --wait
-systemctl stop patroni
-rm -r /opt/patroni
-/usr/bin/python3 -m venv /opt/patroni
-/opt/patroni/bin/pip install --quiet /root/old
-systemctl start patroni
-patronictl resume --wait
-"""
 
 
 @dataclass(frozen=True)
@@ -200,29 +170,6 @@ def test_another_version_of_the_daemon_leaves_the_servers_running(cluster: Mappi
     assert "Maintenance mode" not in cluster["db1"].run("patronictl list")
     told = {name: machine.journal().count("so the daemon adopts it") for name, machine in cluster.items()}
     assert all(told.values()), told
-
-
-def test_an_environment_of_an_older_python_is_replaced_under_a_running_server(
-    network: Machines, cluster: Mapping[str, Machine]
-) -> None:
-    machine = cluster["db2"]
-    download_wheels(network.share, "--python-version", python_version(), "setuptools", "wheel", *LIBRARIES_OF_2_0)
-    machine.write("/root/old/pyproject.toml", PROJECT_OF_2_0)
-    machine.run(INSTALL_2_0, PIP_SECONDS)
-    machine.wait_for("patronictl version batman db2 --release | grep -F 2.0.0")
-    until_whole(machine)
-    refusal = machine.attempt("/opt/patroni/bin/pip install --upgrade '/root/checkout[etcd3]'")
-    assert "requires a different Python" in refusal.stdout
-
-    before = servers(cluster)
-    install, switch = blocks("reference/installation.md", "From an older Python")
-    machine.run(f"cd /root/checkout\n{install.text}", PIP_SECONDS)
-    machine.run(f"patronictl pause --wait\n{switch.text}\nrm -r /opt/patroni-2")
-    machine.wait_for(f"patronictl version batman db2 --release | grep -F db2 | grep -F {RELEASE}")
-    machine.run(f"/opt/patroni/bin/python{python_version()} -I -m patroni_clone --version")
-    machine.run("systemctl reload patroni; patronictl resume --wait")
-    until_whole(machine)
-    assert servers(cluster) == before
 
 
 @pytest.fixture(scope="module")

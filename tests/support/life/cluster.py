@@ -29,7 +29,7 @@ RELEASES = [name for name in ("18.4", "18") if (_SERVERS / name).exists()]
 """The directories of the minor releases of the new major version. Only the long lives need the older one."""
 
 _TEMPLATE = f"""{INSTALL_SSH}
-apt-get install -y postgresql etcd-server {PACKAGE} keepalived pgbackrest pgbouncer cron sudo \
+apt-get install -y postgresql etcd-server keepalived pgbackrest pgbouncer cron sudo \
     python3-django python3-psycopg2
 systemctl disable --now postgresql etcd cron
 localedef -i sv_SE -f UTF-8 sv_SE.UTF-8
@@ -60,10 +60,10 @@ def missing_programs(*releases: str) -> list[str]:
     return [str(path) for path in (_PGBACKREST, *(_SERVERS / name for name in releases)) if not path.exists()]
 
 
-def build_template(machines: Machines) -> Machine:
+def build_template(machines: Machines, install_daemon: str = f"apt-get install -y {PACKAGE}") -> Machine:
     """Return a machine that has the packages and is switched off. All others begin with its files."""
     [template] = machines.boot("template")
-    template.run(_TEMPLATE, 900)
+    template.run(_TEMPLATE + install_daemon, 900)
     template.shut_down()
     return template
 
