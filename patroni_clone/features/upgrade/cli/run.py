@@ -409,7 +409,10 @@ def _print_result(view: View, key: Upgrade, options: UpgradeOptions, seen: Colle
                 f"The logical slots {', '.join(slots)} start at a new position, and their consumers get no error. "
                 "Copy the consumers' data again, unless they had read everything and the writers are still stopped"
             )
-        click.echo(f"Earlier backups can restore only PostgreSQL {key.from_version}. Take a new backup now")
+        click.echo(
+            f"Earlier backups can restore only PostgreSQL {key.from_version}. Take a new backup now, unless the "
+            "built-in backups are enabled, which take one themselves"
+        )
     for name in down if succeeded and not options.as_document else ():
         click.echo(
             f"{name} is down, and may still have PostgreSQL {key.from_version}. It will catch up when it is started"
