@@ -730,7 +730,7 @@ def test_a_members_own_file_serves_on_raft(tmp_path: Path) -> None:
         assert (done.returncode, done.stderr) == (0, "")
         assert done.stdout.splitlines()[1].startswith("batman\tn0\t10.0.0.1\tLeader\trunning")
         assert {p: p.stat().st_ino for p in tmp_path.glob("raft*/*.journal")} == files
-        owners = {p.name.split(".journal")[0] for p in tmp_path.glob("raft*/*") if p.suffix != ".dump"}
+        owners = {p.name.split(".journal")[0] for p in tmp_path.glob("raft*/*") if p.suffix not in (".dump", ".owner")}
         assert len(owners) == 3  # no files of a node of its own
         assert member.touch_member({"conn_url": "postgres://10.0.0.1/x", "state": "stopped"})
     finally:

@@ -93,8 +93,9 @@ def test_a_standby_that_cannot_start_keeps_wal_that_the_leader_lacks() -> None:
         behind.start()
         assert cluster.leader(other_than=old) is behind
         (ahead.data_dir / "pg_notify").rmdir()
+        since = ahead.log_size()  # The first clone has logged the same line as a reinitialization.
         ahead.start()
         cluster.until_logged(ahead, "pg_notify")
         cluster.wait(lambda: cluster.rest(ahead, "POST", "/reinitialize", {"force": True})[0] == 200, 60, "the reinit")
-        cluster.until_logged(ahead, "bootstrapped from leader")
+        cluster.until_logged(ahead, "bootstrapped from leader", since=since)
         assert len(kept(ahead)) == 1

@@ -202,9 +202,9 @@ def test_a_crashing_primary_of_two_strict_members_steps_down_without_an_archive(
 
 
 def test_a_clean_step_down_leaves_no_gap_in_the_archive(tmp_path: Path) -> None:
-    """After a crash, PostgreSQL may have no archiver for 10 seconds. Here the command fails while the server runs."""
+    """After a crash, PostgreSQL may have no archiver for 10 seconds. Here the command fails until it is a standby."""
     broken = tmp_path / "broken"
-    settings = archiving_with(f"! {{ test -e {broken} && test -e postmaster.pid; }} && touch {tmp_path}/%f")
+    settings = archiving_with(f"{{ test ! -e {broken} || test -e standby.signal; }} && touch {tmp_path}/%f")
     settings["unable_primary"]["mode"] = "watch"
     with setup_cluster(etcd=True, plain=True, replication="quorum-strict", dynamic=settings) as cluster:
         first = cluster.bootstrap()
@@ -219,7 +219,7 @@ def test_a_clean_step_down_leaves_no_gap_in_the_archive(tmp_path: Path) -> None:
             taken_over(cluster, writer, first)
         cluster.settle()
         assert "Demoting self (graceful)" in first.log_text()
-        assert (tmp_path / segment).exists()
+        cluster.wait((tmp_path / segment).exists, 60, "the former primary's last segment in the archive")
 
 
 def test_a_clean_step_down_for_a_full_disk_saves_the_wal_without_trying_the_archive_again(tmp_path: Path) -> None:

@@ -22,7 +22,8 @@ def fail_over(crashes: Crashes, victim: str, megabytes: int, ahead: bool = False
 @pytest.mark.parametrize(("replication", "restores"), [("async", False), ("quorum-strict", True)])
 def test_rows_slots_and_the_archive_survive(replication: str, restores: bool) -> None:
     with archiving_cluster(replication, restores) as crashes:
-        fail_over(crashes, "backend", 33, ahead=True)
+        # In a synchronous mode, a failover slot sends nothing that the standbys lack.
+        fail_over(crashes, "backend", 33, ahead=replication == "async")
         fail_over(crashes, "postmaster", 2)
 
 
