@@ -51,6 +51,13 @@ ACCEPTED = (
         reason="The former primary serves as a standby again without waiting for the repair of the archive.",
         quote="[gives that WAL up](docs/incidents.md#a-failing-archive-has-filled-the-disk) if copies do not fit",
     ),
+    Accepted(  # This happens only if the power fails between a commit and its arrival on the standby.
+        rounds="async-pair/hanging-archive/site-power-failure",
+        reference="patroni-*",
+        bounds={"outage": 65, "haproxy_outage": 65},
+        reason="The standby would be promoted without a commit that the former primary has.",
+        quote="If it lacks a commit, it also waits for that member's `restore_command`.",
+    ),
     *(
         Accepted(
             rounds=f"{site}/hanging-archive/long-recovery",

@@ -49,12 +49,12 @@
   summary: A starting daemon that still holds the leader lock starts a cleanly stopped server instead of failing over.
   when: fails_over_at_once
 
-- situation: If an asynchronous cluster is resumed after its primary has crashed
+- situation: If an asynchronous cluster is resumed after its primary has crashed, or starts after a power failure
   patroni: A standby is promoted at once.
   ours: >-
     The standby first [waits](waits.md) for the former primary's crash recovery, for up to `primary_start_timeout`. If
     it lacks a commit, it also waits for that member's `restore_command`.
-  summary: After a pause, a standby waits for a limited time for the crash recovery of the former primary.
+  summary: After a pause or a power failure, a standby waits for a limited time for the former primary's recovery.
   when: awaits_recovery
 
 - situation: If a synchronous mode is on, and the DCS is empty or older than what a member has seen
