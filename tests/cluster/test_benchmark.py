@@ -60,6 +60,13 @@ def test_alternating_rounds_measure_an_application_on_new_clusters(tmp_path: Pat
     assert results[0]["figures"]["commits per second"] > 0
 
 
+def test_a_subscription_is_measured_after_the_daemon_has_changed_it(tmp_path: Path) -> None:
+    [result], _ = bench(tmp_path, "subscription:sync", "--rounds=1", "--database=idle")
+    waiting, *rates = result["figures"].values()
+    assert waiting == 1
+    assert [rate > 0 for rate in rates] == [True, True]
+
+
 def test_the_running_cost_is_measured_beside_a_release(tmp_path: Path) -> None:
     options = f"--release={released_tree()}", "--rounds=1", "--settle=0", "--seconds=15"
     results, output = bench(tmp_path, "setup-raft", *options, module="tools.bench.cost")

@@ -26,12 +26,14 @@ from .floor import FloorCluster
 from .large import OUTAGES, LargeRound
 from .options import add_common, parse, run_isolated
 from .results import record, tables
-from .rounds import ALARMS, DEMOTIONS, LOST, WITHOUT_FAULT, Figures, Round
+from .rounds import ALARMS, DEMOTIONS, LOST, Figures, Round, commands, footprint
 from .setup_cluster import SetupCluster
 from .steady import STEADY, populate
+from .subscription import subscription
 from .throughput import COMPARISONS, compare
 from .wire import delayed
 
+_WITHOUT_FAULT = {"footprint": footprint, "commands": commands, "subscription": subscription}
 _LARGE_EVENTS = (*OUTAGES, *COMPARISONS)
 
 
@@ -48,7 +50,7 @@ def parse_row(text: str) -> list[tuple[str, str]]:
     name, _, modes = text.partition(":")
     return [
         (each, mode)
-        for each in some_of(*EVENTS, *WITHOUT_FAULT, *STEADY)(name)
+        for each in some_of(*EVENTS, *_WITHOUT_FAULT, *STEADY)(name)
         for mode in (some_of(*MODES)(modes) if modes else EVENTS[each].modes if each in EVENTS else ["async"])
     ]
 
@@ -77,7 +79,7 @@ def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="scripts/bench", description=__doc__, parents=[profile])
     parser.set_defaults(large=large, files=0, connections=0)
     add = parser.add_argument
-    row_type, names = (_parse_large_row, _LARGE_EVENTS) if large else (parse_row, (*WITHOUT_FAULT, *STEADY, *EVENTS))
+    row_type, names = (_parse_large_row, _LARGE_EVENTS) if large else (parse_row, (*_WITHOUT_FAULT, *STEADY, *EVENTS))
     add("rows", nargs="*", type=row_type, metavar="EVENT[:MODE,...]", help=f"{', '.join(names)}; {', '.join(MODES)}")
     add("--rounds", type=int, default=5, help="rounds of each row (default 5)")
     add("--alternate", action="store_true", help="change the program after each round, which gets a new cluster")
@@ -136,8 +138,8 @@ def measure(cluster: Cluster, result: dict[str, Any]) -> Figures:
         with machine.log_file.open("a") as log:
             log.write(f"==== {name} {result['mode']} {result['database']}, round {result['round']}\n")
     primary = cluster.prepare(result["mode"], result["failover time"])
-    if name in WITHOUT_FAULT:
-        return WITHOUT_FAULT[name](cluster, primary)
+    if name in _WITHOUT_FAULT:
+        return _WITHOUT_FAULT[name](cluster, primary)
     if name in STEADY:
         return STEADY[name](cluster, primary)
     if name in COMPARISONS:

@@ -6,7 +6,6 @@ import re
 import subprocess
 import threading
 import time
-from collections.abc import Callable
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
@@ -219,6 +218,3 @@ def commands(cluster: Cluster, primary: Machine) -> Figures:
         run(*primary.inside, *AS_USER, *command)
         figures[f"{name}, ms"] = (time.monotonic() - begun) * 1000
     return figures
-
-
-WITHOUT_FAULT: dict[str, Callable[[Cluster, Machine], Figures]] = {"footprint": footprint, "commands": commands}
