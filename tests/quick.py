@@ -17,9 +17,9 @@ _TESTS = (  # The longest come first, so that all workers end at the same time.
 
 # These start many programs, read the whole source, or load earlier releases.
 _SLOW_MODULES = re.compile(
-    r"tests/unit/(scripts/|features/setup/test_(maintenance|revisions)|postgresql/directory/test_interrupted_operations"
-    r"|daemon/test_command|system/test_console|packaging/test_installation|released/test_(?!python_api)"
-    r"|.*test_released|.*_owners?\.py)"
+    r"tests/unit/(scripts/|features/setup/test_(holding|maintenance|repository|revisions|sites)"
+    r"|postgresql/directory/test_interrupted_operations|daemon/test_command|system/test_console"
+    r"|packaging/test_(installation|shipped_files)|released/test_(?!python_api)|.*test_released|.*_owners?\.py)"
 )
 _OTHER_MODES = re.compile(r"tests/simulation/test_histories\.py::(?!.*\bquorum\b)")
 _MOST_WORKERS = 6
