@@ -37,6 +37,13 @@ ACCEPTED = (
         reason="That release promotes a standby that lacks acknowledged commits.",
         quote="If the primary fails before commits wait, the cluster now waits for its return",
     ),
+    Accepted(  # This happens only if the idle sessions share a pooler with the writer.
+        rounds="pooled-quorum/sound-archive/isolated-daemon",
+        reference="patroni_clone-2.0.0",
+        bounds={"lost_sessions": 5},
+        reason="That release leaves the application on the former primary, where it never writes again.",
+        quote="Before PgBouncer 1.24, that disconnects all clients of the database.",
+    ),
     Accepted(
         rounds="*/*ing-archive/full-disk",
         reference="patroni_clone-1.8.0",
