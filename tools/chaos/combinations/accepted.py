@@ -41,7 +41,7 @@ ACCEPTED = (
         rounds="pooled-quorum/sound-archive/isolated-daemon",
         reference="patroni_clone-2.0.0",
         bounds={"lost_sessions": 5},
-        reason="That release leaves the application on the former primary, where it never writes again.",
+        reason="That release leaves the application on the former primary, where it cannot write.",
         quote="Before PgBouncer 1.24, that disconnects all clients of the database.",
     ),
     Accepted(
